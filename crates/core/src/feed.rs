@@ -28,9 +28,9 @@ use self::logs::Logs;
 pub use self::position::{InvalidPosition, Position};
 use self::scan::Scan;
 use crate::identity::NodeId;
-use crate::lifecycle::Lifecycles;
 use crate::object::{BucketName, Generation, ObjectKey};
 use crate::protocol::request::{ClientResult, GetResponse, Operation, RequestError, Response};
+use crate::ring::view::View;
 use crate::ring::{Ring, RingVersion};
 use crate::time::{Instant, Now};
 
@@ -118,6 +118,8 @@ pub struct Reader {
     spec: FeedSpec,
     /// The newest ring version that the position is based on.
     ring: RingVersion,
+    /// The replica count of the previous ring, while partitions move.
+    previous_replicas: Option<u8>,
     /// The bucket's generation. `None` before the first step of a new reader.
     generation: Option<Generation>,
     logs: Logs,
@@ -152,6 +154,7 @@ impl Reader {
         Self {
             spec,
             ring,
+            previous_replicas: None,
             generation,
             logs,
             scan,
@@ -171,8 +174,10 @@ impl Reader {
     }
 
     /// Fails if the bucket was dropped. Call this before each step.
-    pub fn check_generation(&mut self, lifecycles: &Lifecycles) -> Result<(), FeedError> {
-        let current = lifecycles.generation(&self.spec.bucket);
+    pub fn check_view(&mut self, view: &View) -> Result<(), FeedError> {
+        let change = view.transition.as_ref().filter(|change| !change.is_marked_settled());
+        self.previous_replicas = change.map(|change| change.from().current_replicas());
+        let current = view.lifecycles.generation(&self.spec.bucket);
         match current.cmp(self.generation.get_or_insert(current)) {
             Ordering::Equal => Ok(()),
             Ordering::Greater => Err(FeedError::Dropped),
@@ -191,6 +196,8 @@ impl Reader {
         if ring.version < self.ring {
             return Ok(operations);
         }
+        let replicas = ring.current_replicas().min(self.previous_replicas.unwrap_or(u8::MAX));
+        self.logs.set_replicas(replicas, self.ring, ring);
         self.ring = ring.version;
         for (source, unconfirmed) in self.gets.take_finished() {
             match source {
@@ -199,7 +206,7 @@ impl Reader {
             }
         }
         self.logs.sync_with_ring(ring);
-        self.logs.check_gaps(ring)?;
+        self.logs.check_gaps()?;
         // Until all logs are polled, the position may turn out to be expired, and that error must precede any
         // event.
         if self.logs.all_polled() {

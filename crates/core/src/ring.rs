@@ -204,8 +204,13 @@ impl Ring {
     /// left to a partition.
     pub fn lowest_replicas(&self) -> u8 {
         let lowest = self.replica_history.map_or(self.replicas, |history| history.lowest);
+        lowest.min(self.current_replicas())
+    }
+
+    /// The replica count, or the fewest owners that this ring's cancellation has left to a partition.
+    pub fn current_replicas(&self) -> u8 {
         let lists = self.cancellation.iter().flat_map(|_| &self.table);
-        lists.map(|owners| owners.len() as u8).fold(lowest, u8::min)
+        lists.map(|owners| owners.len() as u8).fold(self.replicas, u8::min)
     }
 
     /// The number of owners that each partition should have.

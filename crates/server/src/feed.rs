@@ -77,7 +77,7 @@ impl Feed {
         let view = self.backend.view();
         // Fail if this node has left the cluster, because it no longer learns of new members.
         let ring = view.ring_as_member().ok_or(FeedError::Unreadable(RequestError::NotMember))?;
-        self.reader.check_generation(&view.lifecycles)?;
+        self.reader.check_view(&view)?;
         for (tag, operation) in self.reader.step(self.now(), ring)? {
             let (backend, timeout) = (Arc::clone(&self.backend), self.timeout);
             self.in_flight

@@ -14,7 +14,7 @@ use crate::identity::NodeId;
 use crate::object::{BucketName, ObjectKey};
 use crate::protocol::changes::{ChangeEntry, ChangesPage, ChangesRequest, Checkpoint, Offset};
 use crate::protocol::request::Operation;
-use crate::ring::Ring;
+use crate::ring::{Ring, RingVersion};
 use crate::time::Instant;
 use crate::token::Partition;
 
@@ -35,6 +35,9 @@ pub(super) struct Logs {
     removed_nodes: u64,
     /// The number of removed nodes whose logs were not fully read. Reset once coverage is complete again.
     lost_logs: u64,
+    /// The lowest replica count since all logs were last read to the end; 0 if unknown.
+    lowest_replicas: u8,
+    current_replicas: u8,
     /// How many more times a new reader polls all logs for their end offsets. Two rounds are needed because
     /// the first one starts the logs: only in the second does a node's lowest offset fall within every
     /// shard's log.
@@ -132,10 +135,17 @@ impl NodeLogs {
 
 impl Logs {
     pub(super) fn attach(ring: &Ring) -> Self {
-        Self { removed_nodes: ring.removal_count(), attach_rounds: 2, ..Self::default() }
+        Self {
+            removed_nodes: ring.removal_count(),
+            attach_rounds: 2,
+            lowest_replicas: ring.replicas,
+            ..Self::default()
+        }
     }
 
-    pub(super) fn resume(LogsPosition { nodes, removed_nodes, lost_logs }: LogsPosition) -> Self {
+    pub(super) fn resume(
+        LogsPosition { nodes, removed_nodes, lost_logs, replicas }: LogsPosition,
+    ) -> Self {
         let nodes = nodes.into_iter().map(|NodePosition { id, offset, coverage, checkpoint }| {
             (
                 id,
@@ -145,7 +155,13 @@ impl Logs {
                 },
             )
         });
-        Self { nodes: nodes.collect(), removed_nodes, lost_logs, ..Self::default() }
+        Self {
+            nodes: nodes.collect(),
+            removed_nodes,
+            lost_logs,
+            lowest_replicas: replicas,
+            ..Self::default()
+        }
     }
 
     pub(super) fn position(&self) -> LogsPosition {
@@ -159,7 +175,20 @@ impl Logs {
             nodes: nodes.collect(),
             removed_nodes: self.removed_nodes,
             lost_logs: self.lost_logs,
+            replicas: self.lowest_replicas,
         }
+    }
+
+    /// Records how many owners log a deletion now. `since` is the last ring that the reader has seen.
+    pub(super) fn set_replicas(&mut self, replicas: u8, since: RingVersion, ring: &Ring) {
+        if self.lowest_replicas == 0 || ring.version > since.next() {
+            self.lowest_replicas = ring.lowest_replicas();
+            self.activity.gaps += 1;
+        }
+        self.lowest_replicas = self.lowest_replicas.min(replicas);
+        // A higher count applies only once all logs were read to the end again.
+        self.activity.gaps += u64::from(replicas != self.current_replicas);
+        self.current_replicas = replicas;
     }
 
     /// Adds new members and shards, and drops departed nodes once their logs are exhausted or unreachable.
@@ -211,7 +240,7 @@ impl Logs {
 
     /// Fails if a log was rolled back, or if a deletion may have been missed in the logs of all its owners.
     /// Otherwise clears the known gaps, once no more can appear.
-    pub(super) fn check_gaps(&mut self, ring: &Ring) -> Result<(), FeedError> {
+    pub(super) fn check_gaps(&mut self) -> Result<(), FeedError> {
         if self.is_rolled_back {
             return Err(FeedError::Expired);
         }
@@ -220,12 +249,13 @@ impl Logs {
         let gaps = self.lost_logs + count_with(Coverage::Gap);
         // In a cluster with fewer members than replicas, every member is an owner. So fewer gaps can hide a
         // deletion if no log is complete.
-        let may_have_missed = gaps >= u64::from(ring.lowest_replicas())
+        let may_have_missed = gaps >= u64::from(self.lowest_replicas)
             || gaps > 0 && count_with(Coverage::Complete) == 0;
         if !may_have_missed
             && self.nodes.values().all(|node| node.is_caught_up_since(self.activity.gaps))
         {
             self.lost_logs = 0;
+            self.lowest_replicas = self.current_replicas;
             self.nodes.values_mut().for_each(|node| node.coverage = Coverage::Complete);
         }
         if may_have_missed && self.attach_rounds == 0 { Err(FeedError::Expired) } else { Ok(()) }

@@ -4,11 +4,11 @@
 //! position = format, generation (only in format 2), ring version, removed, lost, number of nodes, nodes, scan, checksum (4 bytes)
 //! node     = id (8 bytes), coverage, start + 1 or 0 without an offset, microseconds
 //! scan     = written since, skips deleted, partition + 1 or 0, reached, one bit for each due partition
-//! reached  = length, token reached in that partition (16 bytes), 0 0, count, count × checkpoint
+//! reached  = length, token reached in that partition (16 bytes), 0 0, count, count × checkpoint, replicas
 //! checkpoint = node index, shard (1 byte), start, microseconds, time
 //! ```
 //!
-//! Without checkpoints, `reached` ends after the token, if there is one. Older nodes without checkpoint
+//! Without checkpoints and replicas, `reached` ends after the token, if there is one. Older nodes without checkpoint
 //! support resume the listing from the whole of `reached`. That is equivalent to resuming from its token,
 //! because in an object's key the token is followed by a nonzero length.
 //!
@@ -52,6 +52,8 @@ pub(super) struct LogsPosition {
     pub(super) nodes: Vec<NodePosition>,
     pub(super) removed_nodes: u64,
     pub(super) lost_logs: u64,
+    /// The lowest replica count since all logs were last read to the end; 0 if unknown.
+    pub(super) replicas: u8,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -152,8 +154,12 @@ impl Position {
             Generation(if format == FORMAT_WITH_GENERATION { reader.number()? } else { 0 });
         let ring = RingVersion(reader.number()?);
         let mut count = || reader.number().map(|count| count.min(u32::MAX.into()));
-        let mut logs =
-            LogsPosition { removed_nodes: count()?, lost_logs: count()?, nodes: Vec::new() };
+        let mut logs = LogsPosition {
+            removed_nodes: count()?,
+            lost_logs: count()?,
+            nodes: Vec::new(),
+            replicas: 0,
+        };
         for _ in 0..count()? {
             let id = NodeId::new(reader.fixed_u64()?);
             let coverage = match reader.byte()? {
@@ -193,7 +199,7 @@ impl LogsPosition {
         let checkpoints =
             (0..).zip(&self.nodes).filter_map(|(index, node)| Some((index, node.checkpoint?)));
         let checkpoints: Vec<_> = checkpoints.collect();
-        if checkpoints.is_empty() {
+        if checkpoints.is_empty() && self.replicas == 0 {
             return;
         }
         reached.resize(CHECKPOINTS_OFFSET, 0);
@@ -205,6 +211,7 @@ impl LogsPosition {
                 put_number(reached, number);
             }
         }
+        reached.put_u8(self.replicas);
     }
 
     fn read_checkpoints(&mut self, mut reader: Reader) -> Result<(), DecodeError> {
@@ -217,6 +224,8 @@ impl LogsPosition {
             let written_at = WallTime::from_millis(reader.number()?);
             node.checkpoint = Some((shard, Checkpoint { offset, written_at }));
         }
+        // Older nodes neither write nor read this byte.
+        self.replicas = reader.byte().unwrap_or_default();
         Ok(())
     }
 }

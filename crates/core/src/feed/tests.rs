@@ -10,7 +10,7 @@ use crate::protocol::changes::{
     ChangeEntry, ChangesPage, ChangesRequest, Checkpoint, Fingerprint, Offset,
 };
 use crate::protocol::request::{ListEntry, ListPage, ListPosition, ReplicaCounts};
-use crate::ring::{Member, Weight};
+use crate::ring::{Member, ReplicaHistory, Weight};
 use crate::time::{Stamp, WallTime};
 use crate::token::{Partition, PartitionCount};
 use crate::version::Dot;
@@ -169,6 +169,17 @@ fn position_expires_only_if_n_gaps_overlap() {
     assert_eq!(cluster.read(), Ok(vec![]));
     cluster.down.clear();
     assert_eq!(cluster.read(), Err(FeedError::Expired));
+}
+
+#[test]
+fn earlier_replica_count_matters_only_to_reader_that_missed_rings() {
+    for (new_rings, expected) in [(0, Ok(vec![])), (1, Ok(vec![])), (2, Err(FeedError::Expired))] {
+        let mut cluster = Cluster::new();
+        cluster.ring.replica_history = Some(ReplicaHistory { initial: 1, lowest: 1 });
+        cluster.ring.version.0 += new_rings;
+        cluster.gaps.insert(1);
+        assert_eq!(cluster.read(), expected);
+    }
 }
 
 #[test]

@@ -148,7 +148,7 @@ impl World {
         let now = node.now(self.now).instant;
         let requests = match connection
             .reader
-            .check_generation(&view.lifecycles)
+            .check_view(&view)
             .and_then(|()| connection.reader.step(now, ring))
         {
             Ok(requests) => requests,
