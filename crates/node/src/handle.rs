@@ -297,10 +297,14 @@ impl NodeHandle {
     /// Collects the node's statistics. Store statistics are zero once the node has stopped.
     pub fn stats(&self) -> NodeStats {
         let shared = &self.shared;
+        let view = shared.me.view.load();
+        shared.counters.buckets.release(|bucket| {
+            view.lifecycles.generations.contains_key(bucket) && !view.buckets.contains_key(bucket)
+        });
         let mut stats = NodeStats {
             store: shared.store.upgrade().map(|store| store.stats()).unwrap_or_default(),
             uptime: shared.me.clock.uptime(),
-            clock_offset_millis: shared.me.view.load().clock.offset_millis(shared.me.clock.now()),
+            clock_offset_millis: view.clock.offset_millis(shared.me.clock.now()),
             is_disk_stalled: shared.me.watchdog.is_stalled(),
             in_flight: shared.in_flight.count() as u64,
             writes_queued: shared.writes.len() as u64,

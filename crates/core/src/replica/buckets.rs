@@ -16,6 +16,8 @@ pub(super) struct CountedBuckets {
     /// See [`ReplicaLimits::counted_buckets`].
     max: usize,
     indexes: BTreeMap<BucketName, usize>,
+    /// The indexes of dropped buckets. Their usage is zero in all partitions.
+    free: Vec<usize>,
     /// The number of buckets tracked when the limit was first exceeded. Buckets with a lower index have been
     /// counted since their first object.
     complete_below: Option<usize>,
@@ -26,7 +28,13 @@ pub(super) struct CountedBuckets {
 impl Default for CountedBuckets {
     fn default() -> Self {
         let max = ReplicaLimits::DEFAULT.counted_buckets;
-        Self { max, indexes: BTreeMap::new(), complete_below: None, limited: BTreeSet::new() }
+        Self {
+            max,
+            indexes: BTreeMap::new(),
+            free: Vec::new(),
+            complete_below: None,
+            limited: BTreeSet::new(),
+        }
     }
 }
 
@@ -52,7 +60,7 @@ impl BucketCounts {
 impl CountedBuckets {
     /// Returns empty counts for a partition that is about to be scrubbed.
     pub(super) fn new_counts(&self) -> BucketCounts {
-        BucketCounts { usage: Vec::new(), counted_below: Some(self.indexes.len()) }
+        BucketCounts { usage: Vec::new(), counted_below: Some(self.next_index()) }
     }
 
     /// Returns the index of a non-empty bucket, assigning one if needed; `None` if there are too many
@@ -73,7 +81,7 @@ impl CountedBuckets {
     /// Stops tracking new buckets, except those with a size limit.
     pub(super) fn mark_overflowed(&mut self) {
         if !self.has_overflowed() {
-            self.complete_below = Some(self.indexes.len());
+            self.complete_below = Some(self.next_index());
             let limited = std::mem::take(&mut self.limited);
             self.set_limited(limited);
         }
@@ -84,9 +92,35 @@ impl CountedBuckets {
         self.complete_below.is_some()
     }
 
-    /// Assigns the next index to a bucket.
+    fn next_index(&self) -> usize {
+        self.indexes.len() + self.free.len()
+    }
+
+    /// Frees the index of a dropped bucket, whose usage must have been cleared in all partitions.
+    pub(super) fn release(&mut self, bucket: &BucketName) {
+        if !self.has_overflowed() {
+            self.free.extend(self.indexes.remove(bucket));
+        }
+    }
+
+    /// Ends an overflow if `bucket_count` buckets fit. Returns whether all counts must be discarded.
+    pub(super) fn reset_if_fitting(&mut self, bucket_count: usize) -> bool {
+        let is_reset = self.has_overflowed() && bucket_count < self.max;
+        if is_reset {
+            *self = Self {
+                max: self.max,
+                limited: std::mem::take(&mut self.limited),
+                ..Self::default()
+            };
+        }
+        is_reset
+    }
+
+    /// Assigns an index to a bucket.
     fn add(&mut self, bucket: &BucketName) -> usize {
-        let index = self.indexes.len();
+        // After an overflow, a low index would claim that the bucket was always counted.
+        let reused = if self.has_overflowed() { None } else { self.free.pop() };
+        let index = reused.unwrap_or_else(|| self.next_index());
         self.indexes.insert(bucket.detached(), index);
         index
     }

@@ -45,6 +45,7 @@ impl Replica {
                 self.trees.clear_bucket(partition, bucket);
             }
             self.scrub.on_bucket_dropped(bucket, &self.trees);
+            self.trees.release_bucket(bucket);
             self.key_indexes.invalidate(bucket);
             self.member_indexes.retain(|head| head.bucket() != bucket);
         }
@@ -57,6 +58,13 @@ impl Replica {
             {
                 self.commits.cancel_waiters(*ticket);
             }
+        }
+    }
+
+    /// Has the scrub count all buckets again, if drops have made room for those that were untracked.
+    pub fn recount_if_fitting(&mut self, bucket_count: usize) {
+        if self.trees.reset_counts_if_fitting(bucket_count) {
+            self.scrub.forget_bucket_counts();
         }
     }
 

@@ -74,6 +74,12 @@ impl Scrub {
         self.announced.remove(bucket);
     }
 
+    pub(super) fn forget_bucket_counts(&mut self) {
+        if let Some(scrub) = &mut self.active {
+            scrub.tree.forget_bucket_counts();
+        }
+    }
+
     /// Returns the tree being built if the scrub has already passed this object, in which case writes must
     /// update that tree too.
     pub(super) fn tree_covering(

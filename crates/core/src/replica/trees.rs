@@ -163,7 +163,6 @@ impl PartitionTree {
         }
     }
 
-    #[cfg(test)]
     pub(super) fn forget_bucket_counts(&mut self) {
         self.buckets = BucketCounts::default();
     }
@@ -309,6 +308,22 @@ impl Trees {
     /// Like [`Self::clear_bucket`], but for a tree that a scrub is still building.
     pub(super) fn clear_bucket_in(&self, tree: &mut PartitionTree, bucket: &BucketName) {
         self.buckets.clear(bucket, &mut tree.buckets);
+    }
+
+    /// Lets another bucket take the place of a dropped one, whose usage was cleared.
+    pub(super) fn release_bucket(&mut self, bucket: &BucketName) {
+        self.buckets.release(bucket);
+    }
+
+    /// Discards the counts if some buckets are untracked, but `bucket_count` would fit. Returns whether it did.
+    pub(super) fn reset_counts_if_fitting(&mut self, bucket_count: usize) -> bool {
+        let is_reset = self.buckets.reset_if_fitting(bucket_count);
+        for partition in self.owned.iter().filter(|_| is_reset) {
+            if let Some(tree) = self.by_partition.get_mut(partition) {
+                tree.forget_bucket_counts();
+            }
+        }
+        is_reset
     }
 
     /// Requests a scrub of a partition that may have rows of a dropped bucket.

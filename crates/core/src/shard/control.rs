@@ -174,6 +174,7 @@ impl Shard {
 
     fn on_lifecycles_changed(&mut self, previous: &Lifecycles, env: &mut Env<'_>) {
         self.shared.replica.set_lifecycles(&self.shared.view.lifecycles);
+        self.shared.replica.recount_if_fitting(self.shared.view.buckets.len());
         // If the shard hasn't started yet, both of these steps run at startup instead.
         if self.shared.phase == Phase::Running && self.shared.replica.trees.has_partitions() {
             self.raise_rounds_after_drop(previous, env.out);

@@ -2,13 +2,13 @@
 //! series.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::OnceLock;
 
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 use stator_core::object::BucketName;
 
-/// The number of buckets tracked individually. The first buckets used after startup get the slots.
+/// The number of buckets tracked individually. The first buckets used after startup get the slots, until
+/// they are dropped.
 const MAX_BUCKETS: usize = 200;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,6 +37,8 @@ pub struct BucketStats {
 struct Counts {
     by_name: HashMap<BucketName, BucketLoad, RandomState>,
     other: BucketLoad,
+    /// A copy of the tracked buckets once there is no room for more, so that the others take no shared lock.
+    frozen: Option<HashSet<BucketName>>,
 }
 
 /// Aligned to its own cache lines, so that shards don't slow each other down.
@@ -49,14 +51,12 @@ pub(crate) struct BucketCounters {
     shards: Box<[ShardCounts]>,
     /// The individually tracked buckets, shared by all shards.
     admitted: Mutex<HashSet<BucketName>>,
-    /// A copy of `admitted`, set once it is full, so that untracked buckets take no shared lock.
-    frozen: OnceLock<HashSet<BucketName>>,
 }
 
 impl BucketCounters {
     pub(crate) fn new(shards: u8) -> Self {
         let shards = (0..shards).map(|_| ShardCounts::default()).collect();
-        Self { shards, admitted: Mutex::default(), frozen: OnceLock::new() }
+        Self { shards, admitted: Mutex::default() }
     }
 
     /// Counts an operation. A bucket is tracked only if it `exists`, so that reads of made-up names can't
@@ -72,15 +72,20 @@ impl BucketCounters {
         let mut counts = counts.lock();
         if let Some(total) = counts.by_name.get_mut(bucket) {
             total.add(load);
-        } else if self.admit(bucket, exists) {
+        } else if self.admit(&mut counts, bucket, exists) {
             counts.by_name.insert(bucket.detached(), load);
         } else {
             counts.other.add(load);
         }
     }
 
-    fn admit(&self, bucket: &BucketName, exists: impl FnOnce() -> bool) -> bool {
-        if let Some(frozen) = self.frozen.get() {
+    fn admit(
+        &self,
+        counts: &mut Counts,
+        bucket: &BucketName,
+        exists: impl FnOnce() -> bool,
+    ) -> bool {
+        if let Some(frozen) = &counts.frozen {
             return frozen.contains(bucket);
         }
         if !exists() {
@@ -91,7 +96,21 @@ impl BucketCounters {
             admitted.insert(bucket.detached());
             return true;
         }
-        self.frozen.get_or_init(|| admitted.clone()).contains(bucket)
+        counts.frozen.insert(admitted.clone()).contains(bucket)
+    }
+
+    /// Frees the slots of dropped buckets. Their counts move to `other`, so that the totals never fall.
+    pub(crate) fn release(&self, is_dropped: impl Fn(&BucketName) -> bool) {
+        if self.admitted.lock().extract_if(&is_dropped).count() == 0 {
+            return;
+        }
+        for ShardCounts(counts) in &self.shards {
+            let Counts { by_name, other, frozen } = &mut *counts.lock();
+            by_name
+                .extract_if(|bucket, _| is_dropped(bucket))
+                .for_each(|(_, load)| other.add(load));
+            *frozen = None;
+        }
     }
 
     pub(crate) fn read(&self) -> BucketStats {
@@ -131,5 +150,10 @@ mod tests {
         let stats = counters.read();
         assert_eq!(stats.by_name, (0..MAX_BUCKETS).map(|index| (name(index), expected)).collect());
         assert_eq!(stats.other, BucketLoad { reads: 1800, writes: 800 });
+
+        counters.release(|_| true);
+        counters.count(0, &name(999), write, || true);
+        let other = BucketLoad { reads: 2000, writes: 1000 };
+        assert_eq!(counters.read(), BucketStats { by_name: [(name(999), write)].into(), other });
     }
 }

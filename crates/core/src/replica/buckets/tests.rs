@@ -1,11 +1,13 @@
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::tests::{Disk, ONE_PARTITION, WAITER, object, write};
 use super::super::{Replica, Write};
 use super::*;
 use crate::identity::BootNumber;
+use crate::lifecycle::Lifecycles;
 use crate::object::context::Context;
-use crate::object::{Container, Content, ObjectKey};
+use crate::object::{Container, Content, Generation, ObjectKey};
 use crate::protocol::effect::Effects;
 use crate::protocol::request::{ListPosition, ListRequest};
 use crate::protocol::store::Keyspace;
@@ -243,4 +245,26 @@ fn partial_count_is_not_saved() {
     fixture.replica.trees.set_limited_buckets(BTreeSet::new());
     fixture.restart(1);
     assert_eq!(fixture.counts(&bucket(0)), None);
+}
+
+#[test]
+fn dropped_buckets_make_room_with_or_without_overflow() {
+    for count in [MAX_BUCKETS, MAX_BUCKETS + 1] {
+        let mut fixture = Fixture::new();
+        let key = |number| object(&format!("b{number}"), b"a");
+        fixture.scrub();
+        (0..count).for_each(|number| drop(fixture.put(&key(number), "apple")));
+        let generations = (1..count).map(|number| (bucket(number), Generation(1))).collect();
+        fixture
+            .replica
+            .set_lifecycles(&Arc::new(Lifecycles { generations, ..Lifecycles::default() }));
+        fixture.replica.recount_if_fitting(1);
+        fixture.put(&key(count), "pear");
+        fixture.scrub();
+        assert_eq!(
+            fixture.usage().buckets.into_keys().collect::<Vec<_>>(),
+            [bucket(0), bucket(count)]
+        );
+        assert_eq!([0, count].map(|number| fixture.counts(&bucket(number))), [Some((1, 0, 0)); 2]);
+    }
 }
