@@ -35,6 +35,8 @@ features! {
     PubSub = Protocol(3),
     /// Reads, writes and their responses are batched in a compact encoding.
     CompactEncoding = Protocol(4),
+    /// A chunked message may be larger than a frame.
+    LargeMessages = Protocol(5),
 
     /// Users and permissions.
     Users = Level(1),

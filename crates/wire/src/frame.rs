@@ -11,10 +11,23 @@
 pub mod queue;
 
 use bytes::{Buf, Bytes, BytesMut};
+use stator_core::feature::{Feature, PeerVersion, supports};
 
-/// The maximum frame payload: 64 MiB. A frame must hold a whole object state (safety rule 3), and this allows
-/// for eight maximum-size values.
+/// The maximum frame payload: 64 MiB. This allows for eight maximum-size values.
 pub const MAX_FRAME: usize = 64 * 1024 * 1024;
+
+/// The maximum size of a chunked message, if the peer supports more than [`MAX_FRAME`]. A message must hold a
+/// whole object (rule 3), and each node may accept 32 MiB of siblings while it is cut off from the others.
+pub const MAX_LARGE_MESSAGE: usize = 2 << 30;
+
+/// The maximum size of a message in this peer protocol.
+pub const fn max_message_len(protocol: u32) -> usize {
+    if supports(PeerVersion::Protocol(protocol), Feature::LargeMessages) {
+        MAX_LARGE_MESSAGE
+    } else {
+        MAX_FRAME
+    }
+}
 
 /// The length of a frame's header in bytes.
 pub const HEADER_LEN: usize = size_of::<u32>();
@@ -28,7 +41,7 @@ const LAST_CHUNK: u32 = 1 << 30;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     #[error(
-        "a message of {len} bytes does not fit into a frame of {MAX_FRAME}: the object has too many or too large siblings; read it, merge them and put the result"
+        "a message of {len} bytes is too long for this connection: the object has too many or too large siblings; read it, merge them and put the result"
     )]
     TooLong {
         /// The message's length in bytes.
@@ -46,11 +59,19 @@ pub fn append_frame(
     out: &mut BytesMut,
     encode: impl FnOnce(&mut BytesMut),
 ) -> Result<(), FrameError> {
+    append_up_to(MAX_FRAME, out, encode)
+}
+
+fn append_up_to(
+    max_len: usize,
+    out: &mut BytesMut,
+    encode: impl FnOnce(&mut BytesMut),
+) -> Result<(), FrameError> {
     let start = out.len();
     out.extend_from_slice(&[0; HEADER_LEN]);
     encode(out);
     let len = out.len() - start - HEADER_LEN;
-    if len > MAX_FRAME {
+    if len > max_len {
         out.truncate(start);
         return Err(FrameError::TooLong { len });
     }
@@ -90,10 +111,10 @@ impl FrameReader {
         Self { allow_chunks, ..self }
     }
 
-    /// A reader for frames of at most `max_len` bytes.
+    /// A reader for messages of at most `max_len` bytes. Those above [`MAX_FRAME`] must be chunked.
     pub fn with_max_len(max_len: usize) -> Self {
         let (buffer, chunks) = (BytesMut::new(), BytesMut::new());
-        Self { buffer, allow_chunks: false, chunks, max_len: max_len.min(MAX_FRAME) }
+        Self { buffer, allow_chunks: false, chunks, max_len }
     }
 
     /// The declared length of the current frame, including its header, or `None` until the header has
@@ -117,9 +138,10 @@ impl FrameReader {
         while let Some(header) = self.buffer.first_chunk::<HEADER_LEN>() {
             let FrameHeader { bytes: len, kind } = FrameHeader::parse(*header, self.allow_chunks);
             let buffered = if kind == FrameKind::Complete { 0 } else { self.chunks.len() };
-            if buffered + len as usize > self.max_len {
+            let max_len = self.max_len.min(buffered + MAX_FRAME);
+            if buffered + len as usize > max_len {
                 let len = (buffered + len as usize) as u32;
-                return Err(FrameError::Oversized { len, max_len: self.max_len });
+                return Err(FrameError::Oversized { len, max_len });
             }
             if self.buffer.len() - HEADER_LEN < len as usize {
                 return Ok(None);

@@ -17,8 +17,8 @@ use crate::token::Partition;
 use crate::types::{Change, Document, Head, Minter, TypeError};
 use crate::version::Dot;
 
-/// The object size above which new siblings are refused. Nodes exchange whole objects of at most 64 MiB, and
-/// merging two objects can double their size.
+/// The object size above which new siblings are refused. Nodes exchange whole objects, which grow further
+/// when separated replicas merge.
 const MAX_SIBLING_BYTES: usize = 32 << 20;
 
 /// A write that is to be minted.

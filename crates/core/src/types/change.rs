@@ -16,7 +16,7 @@ use crate::object::{
 use crate::time::{Stamp, WallTime};
 use crate::version::Dot;
 
-/// The maximum total size of a row's values. This is half the 64 MiB limit on rows sent between nodes,
+/// The maximum total size of a row's values. This is half the 64 MiB limit on rows sent to older nodes,
 /// because a merge can double a row's size.
 const MAX_ROW_BYTES: usize = 32 << 20;
 /// The maximum number of edits in a change. Each takes a pass over the row's entries.

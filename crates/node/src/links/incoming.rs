@@ -6,7 +6,7 @@ use std::io;
 
 use bytes::{Bytes, BytesMut};
 use stator_core::feature::{Feature, PeerVersion, supports};
-use stator_wire::frame::{FrameError, FrameReader};
+use stator_wire::frame::{FrameError, FrameReader, max_message_len};
 use stator_wire::transport::{Opener, TransportError};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
@@ -55,7 +55,11 @@ impl Decoder {
     /// Creates a decoder after the handshake. `raw` holds any bytes received after the handshake message.
     pub(super) fn new(opener: Opener, raw: BytesMut, protocol: u32) -> Self {
         let chunking = supports(PeerVersion::Protocol(protocol), Feature::Chunking);
-        Self { opener, raw, frames: FrameReader::new().with_chunking(chunking) }
+        Self {
+            opener,
+            raw,
+            frames: FrameReader::with_max_len(max_message_len(protocol)).with_chunking(chunking),
+        }
     }
 
     /// Reads until the first record has been decrypted, which proves that the peer is live and has the

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
 use stator_core::feature::{Feature, PeerVersion, supports};
-use stator_wire::frame::FrameError;
 use stator_wire::frame::queue::{FrameQueue, MAX_UNCHUNKED_LEN, clear};
+use stator_wire::frame::{FrameError, max_message_len};
 use stator_wire::hello::Lane;
 use stator_wire::proto::ShardEncoder;
 use stator_wire::transport::Sealer;
@@ -39,7 +39,7 @@ pub(crate) enum SendError {
     NotConnected,
     /// The queue is full, because the peer is too slow.
     Full,
-    /// The message does not fit into a frame.
+    /// The message exceeds the connection's size limit.
     TooLong,
 }
 
@@ -115,7 +115,8 @@ impl Outbound {
         let proof = sealer.seal(&[], &mut sealed);
         let broken = proof.err().map(io::Error::other);
         let chunking = supports(PeerVersion::Protocol(protocol), Feature::Chunking);
-        let queue = FrameQueue::new(chunking && !self.keeps_order);
+        let queue =
+            FrameQueue::new(chunking && !self.keeps_order).with_max_len(max_message_len(protocol));
         let encoder = ShardEncoder::new(protocol);
         let mut connection = Connection { stream, encoder, sealer, queue, sealed, broken };
         connection.write();

@@ -182,7 +182,7 @@ async fn slow_peer_fills_queue_without_blocking() {
 async fn small_queue_share_still_admits_largest_message() {
     run_local(async {
         let (mut links, mut incoming) = connected_pair_with_shards(u8::MAX).await;
-        for len in [MAX_FRAME / 2, MAX_FRAME] {
+        for len in [MAX_FRAME / 2, MAX_FRAME, MAX_FRAME + 1] {
             let large = vec![1; len];
             links.send(B, |out| out.extend_from_slice(&large)).expect("nothing is queued");
             assert_eq!(links.send(B, |_| ()), Err(SendError::Full));

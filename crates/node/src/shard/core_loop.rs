@@ -461,6 +461,14 @@ impl CoreLoop {
     fn on_send_error(&mut self, to: NodeId, message: ShardMessage, reason: SendError) {
         self.setup.counters.record_send_failure();
         tracing::trace!(peer = %self.setup.me.name_of(to), ?reason, "a message was not sent");
+        if reason == SendError::TooLong
+            && let ShardMessage::ExchangeResponse { response, .. } = &message
+            && let Some((key, _)) =
+                response.states().iter().max_by_key(|(_, state)| state.as_bytes().len())
+        {
+            let (peer, bucket, token) = (self.setup.me.name_of(to), key.bucket(), key.token());
+            tracing::warn!(%peer, %bucket, %token, "an object is too large to move: upgrade the peer, or merge the object's siblings");
+        }
         self.pending.push_back(Input::NotSent { to, message });
     }
 

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use bytes::{Buf, BytesMut};
 
-use super::{CHUNK, FrameError, HEADER_LEN, LAST_CHUNK, append_frame};
+use super::{CHUNK, FrameError, HEADER_LEN, LAST_CHUNK, MAX_FRAME, append_up_to};
 use crate::transport::{MAX_PLAINTEXT, Sealer, TransportError};
 
 /// Messages above this size (2 ms at 1 Gbit/s) are chunked. Each chunk costs a write, and a copy on
@@ -26,6 +26,7 @@ const MAX_IDLE_CAPACITY: usize = 1024 * 1024;
 pub struct FrameQueue {
     /// Whether the peer supports chunked messages.
     chunking: bool,
+    max_len: usize,
     /// The frames of unchunked messages.
     frames: BytesMut,
     /// The unsent remainder of each large message, preceded by space for a header.
@@ -40,6 +41,7 @@ impl FrameQueue {
     pub fn new(chunking: bool) -> Self {
         Self {
             chunking,
+            max_len: MAX_FRAME,
             frames: BytesMut::new(),
             large: VecDeque::new(),
             large_bytes: 0,
@@ -47,12 +49,18 @@ impl FrameQueue {
         }
     }
 
+    /// Sets the maximum size of a chunked message.
+    #[must_use]
+    pub fn with_max_len(self, max_len: usize) -> Self {
+        if self.chunking { Self { max_len, ..self } } else { self }
+    }
+
     /// Queues one message; `encode` appends its payload. A message that is too long is dropped
     /// completely.
     pub fn push(&mut self, encode: impl FnOnce(&mut BytesMut)) -> Result<(), FrameError> {
         let start = self.frames.len();
         self.batch_start = None;
-        append_frame(&mut self.frames, encode)?;
+        append_up_to(self.max_len, &mut self.frames, encode)?;
         if self.chunking && self.frames.len() - start - HEADER_LEN > MAX_UNCHUNKED_LEN {
             let large = self.frames.split_off(start);
             self.large_bytes += large.len();
