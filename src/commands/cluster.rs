@@ -1,5 +1,6 @@
 //! `stator cluster`: shows the cluster, and stages and commits membership changes.
 
+mod inventory;
 mod legacy;
 mod machines;
 mod plan;

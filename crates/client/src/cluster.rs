@@ -2,6 +2,7 @@
 //! (section 4.8.1 of the paper).
 
 mod attention;
+mod availability;
 mod health;
 
 use std::time::Duration;
@@ -14,6 +15,7 @@ use crate::error::ClientError;
 use crate::transport::{Call, Client, SERVER_TIMEOUT};
 
 pub use attention::needing_attention;
+pub use availability::AvailabilityDocument;
 pub use health::{Health, HealthState};
 
 /// The timeout for a commit, which must reach a majority of the members and every node whose data would move.

@@ -124,6 +124,12 @@ pub struct NodeReport {
     /// The node's disk space, or `None` if its store is in memory or its version doesn't report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskDocument>,
+    /// The format number of the node's data directory, or `None` if its version doesn't report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_format: Option<u8>,
+    /// When the last complete backup ended, if the node knows of one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_backup_unix_ms: Option<u64>,
 }
 
 /// A node's status and disk space.

@@ -9,6 +9,7 @@
 //! put:  mint here -> state to the other replicas, own batch to disk -> W acks -> reply
 //! ```
 
+pub mod availability;
 pub mod fetch;
 pub mod forward;
 pub mod forwarded;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::Serialize;
-use stator_client::{Client, ClientError, Detail, NodeReport};
+use stator_client::NodeReport;
 use stator_core::time::MAX_CLOCK_SKEW;
-use stator_tool::survey::{Survey, query_reports};
+use stator_tool::survey::Survey;
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "fault", rename_all = "snake_case")]
@@ -57,9 +57,7 @@ fn faults_in(reports: &[&NodeReport]) -> Vec<MachineFault> {
     reports.iter().copied().flat_map(MachineFault::from_report).chain(lagging).collect()
 }
 
-/// Collects status reports and machine faults from all nodes.
-pub(super) async fn survey(client: &Client) -> Result<(Survey, Vec<MachineFault>), ClientError> {
-    let reports = query_reports(client, Detail::Sums).await?;
+pub(super) fn faults(reports: &Survey<NodeReport>) -> Vec<MachineFault> {
     let mut faults = faults_in(&reports.responses().collect::<Vec<_>>());
     if let Some(change) = &reports.cluster.transition {
         let low = reports
@@ -72,7 +70,7 @@ pub(super) async fn survey(client: &Client) -> Result<(Survey, Vec<MachineFault>
             paused.map(|report| MachineFault::MovePaused { node: report.node.name.clone() }),
         );
     }
-    Ok((reports.into(), faults))
+    faults
 }
 
 #[cfg(test)]

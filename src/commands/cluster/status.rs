@@ -9,11 +9,12 @@ use serde_json::{Value, json};
 use stator_client::human::{counted, name_list, natural_order};
 use stator_client::zones::is_large;
 use stator_client::{
-    Client, ClusterDocument, EnduresDocument, Health, HintsDocument, LossesDocument,
+    Client, ClusterDocument, Detail, EnduresDocument, Health, HintsDocument, LossesDocument,
     MemberDocument, NodeDocument, PlanChange, UnderReplicatedDocument,
 };
-use stator_tool::survey::{Survey, SurveyEntry};
+use stator_tool::survey::{Survey, SurveyEntry, query_reports};
 
+use super::inventory::Inventory;
 use super::legacy::{self, LegacyBucket};
 use super::machines::{self, MachineFault};
 use super::wait::{CANCELLED_ADVICE, cancelled};
@@ -39,24 +40,40 @@ pub(super) async fn run(StatusArgs { watch, all, connection }: StatusArgs) -> Co
     let endpoints = connection.endpoints().await?;
     loop {
         let client = choose(&endpoints).await?;
-        let (survey, legacy) = tokio::join!(machines::survey(&client), legacy::find(&client));
-        let (survey, faults) = survey?;
+        let (survey, availability, legacy) = tokio::join!(
+            query_reports(&client, Detail::Sums),
+            client.availability(),
+            legacy::find(&client)
+        );
+        // Without the node's prediction, the health is estimated from the reports.
+        let (survey, availability) = (survey?, availability.unwrap_or_default());
+        let (faults, inventory) = (machines::faults(&survey), Inventory::new(&survey));
+        let survey: Survey = survey.into();
         let departing = if connection.json {
-            Vec::new()
+            None
         } else {
-            departing_members(&client, &survey.cluster).await
+            Some(departing_members(&client, &survey.cluster).await)
         };
+        let health = Health::with_availability(
+            &survey.cluster,
+            reports(&survey),
+            availability.as_ref(),
+            departing.as_deref(),
+        );
         if watch && !connection.json && std::io::stdout().is_terminal() {
             output::bytes(b"\x1b[2J\x1b[H")?;
         }
         if connection.json {
-            output::json(&to_json(&survey, &faults, &legacy))?;
+            let mut document = to_json(&survey, &health, &faults, &legacy);
+            document["availability"] = json!(availability);
+            document["releases"] = json!(inventory.releases);
+            document["last_backup_unix_ms"] = json!(inventory.last_backup_unix_ms);
+            output::json(&document)?;
         } else {
-            let health = Health::summary(&survey.cluster, reports(&survey), &departing);
             print_health(&health, &faults)?;
             let layout =
                 if all || !is_large(survey.nodes.len()) { Layout::Nodes } else { Layout::Zones };
-            print_members(survey, layout, &legacy)?;
+            print_members(survey, layout, &inventory, &legacy)?;
             if let Ok(Some(version)) = client.cancelled_version().await {
                 output::line(&format!("{}; {CANCELLED_ADVICE}", cancelled(version)))?;
             }
@@ -69,7 +86,12 @@ pub(super) async fn run(StatusArgs { watch, all, connection }: StatusArgs) -> Co
 }
 
 /// The JSON output: the cluster document, with each member's report or query error under `node`.
-fn to_json(survey: &Survey, faults: &[MachineFault], legacy: &[LegacyBucket]) -> Value {
+fn to_json(
+    survey: &Survey,
+    health: &Health,
+    faults: &[MachineFault],
+    legacy: &[LegacyBucket],
+) -> Value {
     let mut document = json!(survey.cluster);
     let mut members = Vec::new();
     for SurveyEntry { member, response } in &survey.nodes {
@@ -84,7 +106,6 @@ fn to_json(survey: &Survey, faults: &[MachineFault], legacy: &[LegacyBucket]) ->
         members.push(entry);
     }
     document["members"] = members.into();
-    let health = Health::of(&survey.cluster, reports(survey));
     // Replace one node's view with the result combined from all owners.
     document["endures"] = json!(health.endures);
     document["health"] = json!(health);
@@ -165,6 +186,7 @@ fn print_nodes(survey: &Survey) -> Result<(), Failure> {
 fn print_members(
     mut survey: Survey,
     layout: Layout,
+    inventory: &Inventory,
     legacy: &[LegacyBucket],
 ) -> Result<(), Failure> {
     survey.nodes.sort_by(|a, b| natural_order(&a.member.name, &b.member.name));
@@ -205,6 +227,7 @@ fn print_members(
     for bucket in legacy {
         output::line(&bucket.advice())?;
     }
+    output::line(&inventory.describe(unix_millis()))?;
     output::line(&describe_ring(&survey.cluster))
 }
 

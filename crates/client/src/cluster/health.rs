@@ -8,7 +8,9 @@ use std::time::Duration;
 use serde::Serialize;
 use stator_core::ring::{Copies, tolerance};
 
-use super::{ClusterDocument, EnduresDocument, LossesDocument, MemberDocument};
+use super::{
+    AvailabilityDocument, ClusterDocument, EnduresDocument, LossesDocument, MemberDocument,
+};
 use crate::human::natural_order;
 use crate::node::{NodeDocument, UnderReplicatedDocument};
 use crate::zones;
@@ -55,7 +57,7 @@ impl Health {
         cluster: &ClusterDocument,
         reports: impl IntoIterator<Item = Result<&'a NodeDocument, &'a str>>,
     ) -> Self {
-        Self::assess(cluster, reports, Wording::default())
+        Self::with_availability(cluster, reports, None, None)
     }
 
     /// Like [`Health::of`], but worded for human readers: outages in a large cluster are summarised by zone.
@@ -65,18 +67,20 @@ impl Health {
         reports: impl IntoIterator<Item = Result<&'a NodeDocument, &'a str>>,
         departing: &[String],
     ) -> Self {
-        Self::assess(
-            cluster,
-            reports,
-            Wording { by_zone: zones::is_large(cluster.members.len()), departing },
-        )
+        Self::with_availability(cluster, reports, None, Some(departing))
     }
 
-    fn assess<'a>(
+    /// Like [`Health::of`], or like [`Health::summary`] if `departing` is given, but takes the requests that work
+    /// from [`Client::availability`](crate::Client::availability). Without it, they are estimated as if the ring
+    /// were settled.
+    pub fn with_availability<'a>(
         cluster: &ClusterDocument,
         reports: impl IntoIterator<Item = Result<&'a NodeDocument, &'a str>>,
-        wording: Wording<'_>,
+        availability: Option<&AvailabilityDocument>,
+        departing: Option<&[String]>,
     ) -> Self {
+        let by_zone = departing.is_some() && zones::is_large(cluster.members.len());
+        let wording = Wording { by_zone, departing: departing.unwrap_or_default() };
         let mut members: Vec<MemberReport<'_>> = cluster
             .members
             .iter()
@@ -95,8 +99,9 @@ impl Health {
         let endures =
             cluster.endures.map(|reported| adjust_tolerance(reported, &members, &under_replicated));
         let is_moving = cluster.transition.is_some();
-        let assessment = Assessment { members, degraded, is_moving, endures, wording };
-        let (state, works) = assessment.availability();
+        let assessment =
+            Assessment { members, degraded, is_moving, endures, availability, wording };
+        let (state, works) = assessment.state();
         let (problems, actions) = assessment.diagnose(state);
         Self { state, what: problems, works, to_do: actions, under_replicated, endures }
     }
@@ -135,7 +140,7 @@ struct MemberReport<'a> {
     report: Result<&'a NodeDocument, &'a str>,
 }
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 struct Wording<'a> {
     by_zone: bool,
     /// The ids of the members whose replacement or removal is staged.
@@ -149,12 +154,42 @@ struct Assessment<'a> {
     /// Whether partitions are moving. Reads then go to the old owners, which are not in the new ring.
     is_moving: bool,
     endures: Option<EnduresDocument>,
+    availability: Option<&'a AvailabilityDocument>,
     wording: Wording<'a>,
 }
 
 impl Assessment<'_> {
     /// The cluster's state, and what still works.
-    fn availability(&self) -> (HealthState, String) {
+    fn state(&self) -> (HealthState, String) {
+        let Some(availability) = self.availability else { return self.estimate() };
+        match availability.describe(self.has_space() || self.down().next().is_some()) {
+            (HealthState::Healthy, works) if !self.is_healthy() => (HealthState::Degraded, works),
+            state => state,
+        }
+    }
+
+    fn is_healthy(&self) -> bool {
+        self.down().next().is_none()
+            && self.silent().next().is_none()
+            && self.full().next().is_none()
+            && self.damaged().next().is_none()
+            && self.degraded.is_empty()
+            && self.stuck_procedures().next().is_none()
+    }
+
+    fn stuck_procedures(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
+        self.availability.into_iter().flat_map(AvailabilityDocument::problems)
+    }
+
+    fn has_space(&self) -> bool {
+        let with_space = self.members.iter().filter(|node| {
+            !node.member.is_down() && !node.report.is_ok_and(|report| report.disk_reserved)
+        });
+        with_space.count() >= QUORUM.min(self.members.len())
+    }
+
+    /// Like [`Self::state`], for nodes that don't report their availability.
+    fn estimate(&self) -> (HealthState, String) {
         let up = self.members.iter().filter(|node| !node.member.is_down()).count();
         let needed = QUORUM.min(self.members.len());
         let without_copy = self.endures.map_or(0, |endures| endures.data.partitions_short);
@@ -165,10 +200,7 @@ impl Assessment<'_> {
             let works = format!("Reads and writes that require {needed} nodes (the default) fail");
             return (HealthState::Failing, works);
         }
-        let with_space = self.members.iter().filter(|node| {
-            !node.member.is_down() && !node.report.is_ok_and(|report| report.disk_reserved)
-        });
-        let has_space = with_space.count() >= needed;
+        let has_space = self.has_space();
         let writes = if has_space { "Writes work" } else { "New values are refused" };
         if without_copy > 0 {
             let works = format!(
@@ -196,12 +228,7 @@ impl Assessment<'_> {
             let works = "Reads and deletes work; new values are refused".to_owned();
             return (HealthState::Failing, works);
         }
-        let is_healthy = self.down().next().is_none()
-            && self.silent().next().is_none()
-            && self.full().next().is_none()
-            && self.damaged().next().is_none()
-            && self.degraded.is_empty();
-        let state = if is_healthy { HealthState::Healthy } else { HealthState::Degraded };
+        let state = if self.is_healthy() { HealthState::Healthy } else { HealthState::Degraded };
         // Fallbacks can't vote on strong keys.
         let without_majority = self.endures.map_or(0, |endures| endures.quorum.partitions_short);
         if without_majority > 0 && self.down().next().is_some() {
@@ -222,8 +249,10 @@ impl Assessment<'_> {
                          commit the plan";
             return ("this node is not a member of a cluster".to_owned(), action.to_owned());
         }
-        let mut problems = Vec::new();
-        let mut actions = Vec::new();
+        let (mut problems, mut actions): (Vec<String>, Vec<String>) = self
+            .stuck_procedures()
+            .map(|(problem, action)| (problem.to_owned(), action.to_owned()))
+            .unzip();
         let down: Vec<&MemberReport<'_>> = self.down().collect();
         if !down.is_empty() {
             problems.push(self.outage(&down));
@@ -251,7 +280,8 @@ impl Assessment<'_> {
             actions.push(advice.to_owned());
         }
         // Missing copies are expected while a node is down, so don't report them.
-        if !self.degraded.is_empty() && down.is_empty() {
+        if !self.degraded.is_empty() && down.is_empty() && self.stuck_procedures().next().is_none()
+        {
             let (degraded, total) = (self.degraded.len(), self.partitions());
             problems.push(format!(
                 "{degraded} of {total} partitions have fewer copies in sync than they should"

@@ -9,7 +9,7 @@
 //! during the request.
 
 mod fallbacks;
-mod plan;
+pub(super) mod plan;
 mod resend;
 mod write_sets;
 

@@ -5,8 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use smallvec::SmallVec;
+
 use crate::access::Access;
 use crate::bucket::{BucketFact, BucketProperties};
+use crate::collections::NodeSet;
 use crate::feature::{DataFormat, Feature, PeerVersion, supports};
 use crate::identity::NodeId;
 use crate::lifecycle::Lifecycles;
@@ -134,6 +137,17 @@ impl View {
         let Some(transition) = self.transition_to(ring) else { return Placement::settled(ring) };
         let min_epoch = min_epoch.filter(|min_epoch| min_epoch.ring == ring.version);
         transition.placement(partition, min_epoch.map_or(MoveLevel::Old, |epoch| epoch.level))
+    }
+
+    /// Returns the strong voter sets for one ring: normally a single set of all owners. If fewer than a majority are
+    /// alive, any survivor may hold the only copy of the last write. Each survivor then forms its own set, so
+    /// that all must respond.
+    pub(crate) fn voters_among(&self, owners: &[NodeId]) -> SmallVec<[NodeSet; 1]> {
+        let live = owners.iter().copied().filter(|owner| !self.dead.contains(owner));
+        if (1..=owners.len() / 2).contains(&live.clone().count()) {
+            return live.map(|survivor| NodeSet::from_iter([survivor])).collect();
+        }
+        SmallVec::from_buf([owners.iter().copied().collect()])
     }
 
     /// The previous ring, if it has this version.

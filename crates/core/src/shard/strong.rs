@@ -431,19 +431,8 @@ fn voters(
     let Some(ring) = &view.ring else { return (view.epoch(partition), SmallVec::new()) };
     let placement = view.placement(ring, partition, required_epoch);
     let owners =
-        placement.rings().flat_map(|ring| voters_among(view, &ring.table[partition.index()]));
+        placement.rings().flat_map(|ring| view.voters_among(&ring.table[partition.index()]));
     (placement.epoch, owners.collect())
-}
-
-/// Returns the voter sets for one ring: normally a single set of all owners. If fewer than a majority are
-/// alive, any survivor may hold the only copy of the last write. Each survivor then forms its own set, so
-/// that all must respond.
-fn voters_among(view: &View, owners: &[NodeId]) -> SmallVec<[NodeSet; 1]> {
-    let live = owners.iter().copied().filter(|owner| !view.dead.contains(owner));
-    if (1..=owners.len() / 2).contains(&live.clone().count()) {
-        return live.map(|survivor| NodeSet::from_iter([survivor])).collect();
-    }
-    SmallVec::from_buf([owners.iter().copied().collect()])
 }
 
 /// The size of a majority of the key's owners.

@@ -1,6 +1,7 @@
 //! Routes for cluster membership and staged ring changes. The ring only changes when an operator explicitly
 //! commits (the paper, 4.8.1).
 
+pub(super) mod availability;
 pub(super) mod change;
 pub(super) mod members;
 pub(super) mod plan;
@@ -31,10 +32,15 @@ use crate::http::{body, json};
 /// `GET /v1/cluster`.
 pub(super) async fn status(api: SharedApi, request: Request) -> HandlerResult {
     require_method(&request, &[Method::GET, Method::HEAD], "GET, HEAD")?;
-    let timeout = parse_timeout(&request)?;
-    let cluster = cluster_status(&api, timeout, Intent::Read).await?;
+    let params =
+        QueryParams::parse(Target::from_request(&request).query, &["timeout", "availability"])?;
+    let cluster = cluster_status(&api, params.timeout(ADMIN_TIMEOUT)?, Intent::Read).await?;
     let local = status::LocalStatus::new(&api.backend.view(), &api.backend.inspect().await.total);
-    Ok(json::response(StatusCode::OK, &status::Document::new(&cluster, &local)))
+    let mut document = status::Document::new(&cluster, &local);
+    if params.flag("availability")? {
+        document.availability = availability::survey(&api, &cluster).await;
+    }
+    Ok(json::response(StatusCode::OK, &document))
 }
 
 /// `GET /v1/cluster/plan`.

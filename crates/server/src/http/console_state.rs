@@ -5,10 +5,11 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
 use stator_client::{
-    Client, ClusterDocument, DiskDocument, Endpoint, HistoryDocument, InvalidEndpoint,
-    NodeDocument, StalenessDocument,
+    AvailabilityDocument, Client, ClusterDocument, DiskDocument, Endpoint, HistoryDocument,
+    InvalidEndpoint, NodeDocument, StalenessDocument,
 };
 use stator_core::membership::admin::MemberStatus;
+use stator_core::time::WallTime;
 use tokio::sync::watch;
 
 use crate::tls::Tls;
@@ -48,6 +49,7 @@ pub(super) struct Survey {
     /// The ids of members that are staged for replacement or removal. Only populated while some member is
     /// down.
     pub(super) departing: Vec<String>,
+    pub(super) availability: Option<AvailabilityDocument>,
 }
 
 pub(super) struct SurveyEntry {
@@ -62,6 +64,7 @@ pub(super) struct NodeReport {
     /// `None` if the node uses an in-memory store or is too old to report disk space.
     pub(super) disk: Option<DiskDocument>,
     pub(super) history: HistoryDocument,
+    pub(super) last_backup: Option<WallTime>,
     /// `None` if the estimate timed out or the node is too old to provide one.
     pub(super) staleness: Option<StalenessDocument>,
 }

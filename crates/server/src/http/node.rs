@@ -63,6 +63,8 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
             lagging_clocks,
             disk_stalled,
             disk: disk(&api),
+            data_format: api.backend.view().format.0,
+            last_backup_unix_ms: stats.last_backup.map(WallTime::as_millis),
             partitions,
         },
     ))
@@ -108,6 +110,10 @@ pub(super) struct Document {
     /// The file system of its store; missing if the store is in memory.
     #[serde(skip_serializing_if = "Option::is_none")]
     disk: Option<DiskDocument>,
+    /// The format number of its data directory. Releases that don't know this number refuse to start on it.
+    data_format: u8,
+    /// When the last complete backup ended; null if the node knows of none.
+    last_backup_unix_ms: Option<u64>,
     /// Each replica; missing with `partitions=no`.
     #[serde(skip_serializing_if = "Option::is_none")]
     partitions: Option<Vec<PartitionDetail>>,

@@ -2,6 +2,7 @@
 //! faults, and the seed determines the ring, the shards and all delays. The per-step invariant checks run as
 //! usual.
 
+mod availability;
 mod cancel;
 mod conversion;
 mod counters;

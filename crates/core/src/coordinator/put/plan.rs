@@ -8,7 +8,7 @@ use crate::identity::NodeId;
 use crate::protocol::effect::DiskLevel;
 use crate::protocol::request::{PutRequest, RequestError};
 use crate::quorum::{QuorumMode, QuorumOptions, WriteQuorum};
-use crate::ring::transfer::Epoch;
+use crate::ring::transfer::{Epoch, Placement};
 use crate::ring::view::View;
 use crate::ring::{Ring, RingVersion};
 use crate::step::StepContext;
@@ -75,10 +75,28 @@ pub(super) fn plan_write<'r>(
     let partition = ring.partition_of(request.key.token());
     let placement = view.placement(ring, partition, None);
     let properties = view.bucket(request.key.bucket());
-    let mut serving = Replicas::new(placement.read_ring, partition, &properties, &request.quorum)?;
-    let other = placement
-        .second_ring
-        .map(|ring| Replicas::new(ring, partition, &properties, &request.quorum));
+    let (mut serving, mut other) =
+        write_replicas(&placement, partition, &properties, &request.quorum)?;
+    if cx.disk >= DiskLevel::Reserve && request.value.needs_space() {
+        return Err(RequestError::DiskReserve);
+    }
+    let minter = check_minter(view.me, partition, &mut serving, other.as_mut(), |node| {
+        cx.peers.is_reachable(view, node)
+    })?;
+    Ok(WritePlan { partition, epoch: placement.epoch, serving, other, minter, properties })
+}
+
+/// The replicas in the ring that serves reads and, while the partition moves, in the other one.
+#[inline]
+fn write_replicas<'r>(
+    placement: &Placement<'r>,
+    partition: Partition,
+    properties: &BucketProperties,
+    options: &QuorumOptions,
+) -> Result<(Replicas<'r>, Option<Replicas<'r>>), RequestError> {
+    let mut serving = Replicas::new(placement.read_ring, partition, properties, options)?;
+    let other =
+        placement.second_ring.map(|ring| Replicas::new(ring, partition, properties, options));
     let mut other = other.transpose()?;
     if let Some(other) = &mut other {
         // While a cluster grows, one of the two rings may have fewer nodes than the put needs.
@@ -86,26 +104,55 @@ pub(super) fn plan_write<'r>(
         if serving_count != other_count {
             let smaller = if serving_count < other_count { &mut serving } else { other };
             let primary_count = smaller.primaries.len() as u8;
-            let options = request.quorum.capped_to(primary_count);
+            let options = options.capped_to(primary_count);
             smaller.quorum = properties.write_quorum(primary_count, &options)?;
         }
     }
-    if cx.disk >= DiskLevel::Reserve && request.value.needs_space() {
-        return Err(RequestError::DiskReserve);
-    }
-    let me = view.me;
-    let is_primary = std::iter::once(&serving).chain(&other).any(|set| set.primaries.contains(&me));
+    Ok((serving, other))
+}
+
+/// Checks that `me` may mint the put, and reaches its quorum in each ring.
+#[inline]
+fn check_minter<'r>(
+    me: NodeId,
+    partition: Partition,
+    serving: &mut Replicas<'r>,
+    other: Option<&mut Replicas<'r>>,
+    reaches: impl Fn(NodeId) -> bool,
+) -> Result<MinterRole, RequestError> {
+    let is_primary =
+        std::iter::once(&*serving).chain(other.as_deref()).any(|set| set.primaries.contains(&me));
     if !is_primary && !serving.fallbacks.contains(&me) {
         return Err(RequestError::Moving { partition });
     }
     // While a partition moves, this node may be a fallback in both rings, and its copy counts once in each.
-    let minter = MinterRole::new(me, &serving, other.as_ref());
-    let is_reachable = |node: NodeId| node != me && cx.peers.is_reachable(view, node);
+    let minter = MinterRole::new(me, serving, other.as_deref());
+    let is_reachable = |node: NodeId| node != me && reaches(node);
     serving.check_reachable(me, is_reachable, usize::from(!is_primary))?;
-    if let Some(other) = &mut other {
+    if let Some(other) = other {
         other.check_reachable(me, is_reachable, usize::from(minter.other_ring_owner.is_some()))?;
     }
-    Ok(WritePlan { partition, epoch: placement.epoch, serving, other, minter, properties })
+    Ok(minter)
+}
+
+/// Whether the nodes for which `accepts` holds are enough for a put with the bucket's quorum.
+pub(in crate::coordinator) fn has_write_quorum(
+    placement: &Placement<'_>,
+    partition: Partition,
+    properties: &BucketProperties,
+    accepts: impl Fn(NodeId) -> bool,
+) -> bool {
+    let Ok((serving, other)) =
+        write_replicas(placement, partition, properties, &QuorumOptions::default())
+    else {
+        return false;
+    };
+    let primaries = std::iter::once(&serving).chain(&other).flat_map(|set| set.primaries);
+    let mut minters = primaries.chain(&serving.fallbacks).filter(|&&node| accepts(node));
+    minters.any(|&node| {
+        check_minter(node, partition, &mut serving.clone(), other.clone().as_mut(), &accepts)
+            .is_ok()
+    })
 }
 
 impl<'a> Replicas<'a> {

@@ -2,7 +2,8 @@
 
 use serde::Serialize;
 use stator_client::{
-    ClusterDocument, EnduresDocument, LossesDocument, MemberDocument, TransitionDocument,
+    AvailabilityDocument, ClusterDocument, EnduresDocument, LossesDocument, MemberDocument,
+    TransitionDocument,
 };
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{ChangeStatus, ClusterStatus, MemberStatus};
@@ -54,6 +55,9 @@ pub(in crate::http) struct Document {
     endures: Option<EnduresDocument>,
     /// The change of the ring that is under way; null if there is none.
     transition: Option<TransitionDocument>,
+    /// Only with `availability=true`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) availability: Option<AvailabilityDocument>,
 }
 
 /// A node as this one sees it.
@@ -83,6 +87,7 @@ impl Document {
             members: cluster.members.into_iter().zip(&status.members).map(with_resp).collect(),
             endures: cluster.endures,
             transition: cluster.transition,
+            availability: None,
         }
     }
 }

@@ -31,7 +31,12 @@ impl Survey {
 
     /// The cluster's health, based on the reports of all nodes.
     fn health(&self) -> Health {
-        Health::summary(&self.cluster, self.reports(), &self.departing)
+        Health::with_availability(
+            &self.cluster,
+            self.reports(),
+            self.availability.as_ref(),
+            Some(&self.departing),
+        )
     }
 
     /// Each current problem, with the names of the affected nodes.

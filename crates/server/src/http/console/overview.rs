@@ -1,5 +1,7 @@
 //! The overview page: the cluster's health, capacity, load and latency, and recent events.
 
+use std::time::Duration;
+
 use maud::{Markup, html};
 use stator_client::StepDocument;
 
@@ -8,6 +10,7 @@ use super::content::Content;
 use super::plot::Plot;
 use super::steps::{self, LastMinute, STEPS, latency, quantiles, rates};
 use super::{format, health, survey};
+use crate::clock;
 use crate::http::api_state::ApiState;
 use crate::http::console_state::{Survey, SurveyEntry};
 use crate::http::history;
@@ -43,11 +46,16 @@ fn headline(stats: &[(String, &str)]) -> Markup {
 
 fn disk_space(survey: &Survey, nodes: &[&SurveyEntry]) -> Markup {
     let disks = Disks::from_nodes(nodes);
+    let last_backup = nodes.iter().filter_map(|node| node.report.as_ref().ok()?.last_backup).max();
+    let backup_age = last_backup.map(|time| {
+        Duration::from_millis(clock::now().as_millis().saturating_sub(time.as_millis()))
+    });
     html! {
         section class="panel tall" {
             h2 { "Capacity" }
             (headline(&[(capacity::size(disks.used), "used"), (capacity::size(disks.free), "free")]))
             (capacity::table(survey))
+            p class="quiet" { "Last backup: " @if let Some(age) = backup_age { (format::duration(age)) " ago" } @else { "none recorded" } }
         }
     }
 }

@@ -9,19 +9,18 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream;
 use stator_client::human::natural_order;
-use stator_client::{
-    Detail, NodeCapacity, NodeDocument, ObjectName, ReplicaDocument, StalenessQuery,
-};
+use stator_client::{Detail, NodeDocument, ObjectName, ReplicaDocument, StalenessQuery};
 use stator_core::membership::admin::{
     AdminRequest, AdminResponse, ClusterStatus, MemberState, MemberStatus,
 };
 use stator_core::object::ObjectKey;
+use stator_core::time::WallTime;
 use tokio::time::{Instant, timeout_at};
 
 use crate::access::PeerScope;
 use crate::http::api_state::ApiState;
 use crate::http::cluster::plan::is_departure;
-use crate::http::cluster::status;
+use crate::http::cluster::{availability, status};
 use crate::http::console_state::{NodeReport, Survey, SurveyEntry};
 use crate::http::peer::{self, MAX_CONCURRENCY, call};
 use crate::http::problem::Problem;
@@ -60,8 +59,13 @@ pub(super) async fn all(api: &ApiState) -> Result<Arc<Survey>, Problem> {
         let report = fetch_report(api, &member).await;
         SurveyEntry { member, report }
     });
-    let nodes = requests.buffered(MAX_CONCURRENCY).collect().await;
-    let survey = Arc::new(Survey { fetched_at: Instant::now(), cluster, nodes, departing });
+    let nodes: Vec<SurveyEntry> = requests.buffered(MAX_CONCURRENCY).collect().await;
+    let availability = availability::document(
+        &api.backend.view(),
+        nodes.iter().filter_map(|node| Some((node.member.id, &node.report.as_ref().ok()?.node))),
+    );
+    let survey =
+        Arc::new(Survey { fetched_at: Instant::now(), cluster, nodes, departing, availability });
     *cached = Some(Arc::clone(&survey));
     Ok(survey)
 }
@@ -85,17 +89,27 @@ async fn fetch_report(api: &ApiState, member: &MemberStatus) -> Result<NodeRepor
             node,
             disk: node::disk(api),
             history: node::history::report(api),
+            last_backup: api.backend.stats().last_backup,
             staleness,
         });
     }
     call(api, member, PeerScope::Status, async |client| {
         let deadline = Instant::now() + STALENESS_TIMEOUT;
-        let (NodeCapacity { node, disk, .. }, history) =
-            tokio::try_join!(client.node_capacity(), client.history())?;
+        let (stator_client::NodeReport { node, disk, last_backup_unix_ms, .. }, history) =
+            tokio::try_join!(client.node_report(Detail::Sums), client.history())?;
         let query = StalenessQuery::default();
         let staleness =
             timeout_at(deadline, client.staleness(&query)).await.ok().and_then(Result::ok);
-        Ok((node.id.clone(), NodeReport { node, disk, history, staleness }))
+        Ok((
+            node.id.clone(),
+            NodeReport {
+                node,
+                disk,
+                history,
+                last_backup: last_backup_unix_ms.map(WallTime::from_millis),
+                staleness,
+            },
+        ))
     })
     .await
 }

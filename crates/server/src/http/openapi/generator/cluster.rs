@@ -41,7 +41,12 @@ pub(super) fn status() -> PathItems {
     });
     let status = cluster("The cluster as this node sees it.", "Members, the ring, and changes.")
         .response("200", document("Members and ring.", "Cluster", example));
-    parts::read_only_path("/v1/cluster", "getCluster", status, &[PARAMS, ADMINISTRATION])
+    parts::read_only_path(
+        "/v1/cluster",
+        "getCluster",
+        with_query_params(status, &["availability"]),
+        &[PARAMS, ADMINISTRATION],
+    )
 }
 
 /// `GET /v1/members`.

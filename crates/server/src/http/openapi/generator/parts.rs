@@ -245,6 +245,11 @@ fn describe_param(name: &str) -> (Schema, &'static str, Value) {
         ),
         "timeout" => (plain(millis()), "How long to wait, in milliseconds.", json!(2000)),
         "add" => (plain(text()), "Adds this whole number, such as `1` or `-1`.", json!("1")),
+        "availability" => (
+            plain(one_of(&["true", "false"])),
+            "Also asks each member, and reports which requests fail.",
+            json!("true"),
+        ),
         "member" => (
             plain(text()),
             "Returns only this field of a map, or `true` for this member of a set.",

@@ -1,0 +1,108 @@
+//! The requests that currently fail, as predicted by the code that plans them.
+
+use serde::{Deserialize, Serialize};
+
+use super::HealthState;
+use crate::error::ClientError;
+use crate::human::name_list;
+use crate::transport::{Call, Client};
+
+/// The requests that fail. The first three counts are numbers of partitions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Availability))]
+#[non_exhaustive]
+pub struct AvailabilityDocument {
+    /// Where gets with the default quorum fail.
+    pub unreadable: u32,
+    /// Where puts with the default quorum fail.
+    pub unwritable: u32,
+    /// Where strong keys can be neither read nor written.
+    pub without_majority: u32,
+    /// The number of partitions of the ring.
+    pub partitions: u32,
+    /// Up to ten buckets that fail in more partitions, because of their `n` or their quorums.
+    pub buckets: Vec<String>,
+    /// The Redis databases that refuse requests until a `make-strong` is decided.
+    pub closed_databases: Vec<u8>,
+    /// Whether so many members were declared dead that only a forced recovery can change the ring.
+    pub needs_recovery: bool,
+    /// Whether a cancelled change has left partitions with too few owners.
+    pub needs_rebalance: bool,
+}
+
+impl AvailabilityDocument {
+    /// The best state that the cluster can be in, and a sentence that says which requests work.
+    pub(super) fn describe(&self, has_space: bool) -> (HealthState, String) {
+        let share = |count: u32| format!("{count} of {} partitions", self.partitions);
+        let defaults = match (self.unreadable, self.unwritable) {
+            (0, 0) => "Reads and writes work".to_owned(),
+            (0, _) if !has_space => "Reads and deletes work; new values are refused".to_owned(),
+            (0, writes) => format!("Reads work; writes fail in {}", share(writes)),
+            (reads, 0) => format!("Writes work; reads fail in {}", share(reads)),
+            (reads, writes) => format!("Reads fail in {}, and writes in {writes}", share(reads)),
+        };
+        let mut others = Vec::new();
+        if self.without_majority > 0 {
+            others.push(format!(
+                "strong keys in {}, which need a majority of their owners",
+                share(self.without_majority)
+            ));
+        }
+        if !self.buckets.is_empty() {
+            others.push(format!(
+                "some keys of buckets with fewer replicas or stricter quorums, such as {}",
+                name_list(&self.buckets)
+            ));
+        }
+        others
+            .extend(self.closed_databases.iter().map(|number| format!("Redis database {number}")));
+        let others = others.join(", and for ");
+        match (self.unreadable + self.unwritable, others.is_empty()) {
+            (0, true) => (HealthState::Healthy, defaults),
+            (0, false) => (HealthState::Degraded, format!("{defaults}, except for {others}")),
+            (_, true) => (HealthState::Failing, defaults),
+            (_, false) => {
+                (HealthState::Failing, format!("{defaults}. Requests also fail for {others}"))
+            }
+        }
+    }
+
+    /// The procedures that are stuck, each with the way out.
+    pub(super) fn problems(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
+        let problems = [
+            (
+                self.needs_recovery,
+                "too few members are left to choose the next ring",
+                "Run `stator cluster recover --force`",
+            ),
+            (
+                self.needs_rebalance,
+                "a cancelled change has left partitions with too few owners",
+                "Run `stator cluster rebalance`, and commit",
+            ),
+            (
+                !self.closed_databases.is_empty(),
+                "a `make-strong` is not decided yet",
+                "The database opens within 20 s once a majority of the members is up",
+            ),
+        ];
+        problems
+            .into_iter()
+            .filter_map(|(applies, problem, action)| applies.then_some((problem, action)))
+    }
+}
+
+impl Client {
+    /// Asks the node which requests fail. Returns `None` if it has no ring, or is too old to say.
+    pub async fn availability(&self) -> Result<Option<AvailabilityDocument>, ClientError> {
+        #[derive(Deserialize)]
+        struct Document {
+            availability: Option<AvailabilityDocument>,
+        }
+        match self.fetch_json(Call::get("/v1/cluster?availability=true".to_owned())).await {
+            Ok(Document { availability }) => Ok(availability),
+            Err(ClientError::Problem(problem)) if problem.status == 400 => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}

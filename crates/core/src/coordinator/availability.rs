@@ -1,0 +1,79 @@
+//! Predicts which requests succeed, for the cluster's status. It uses the plans of real gets, puts and Paxos
+//! rounds, so that the two can't drift apart.
+
+use std::collections::BTreeSet;
+
+use super::put::plan::has_write_quorum;
+use super::readers::ReadPlan;
+use crate::identity::NodeId;
+use crate::object::BucketName;
+use crate::quorum::QuorumOptions;
+use crate::ring::transfer::Placement;
+use crate::ring::view::View;
+use crate::token::Partition;
+
+/// One node's view, with the conditions that only each member knows of itself.
+#[derive(Debug)]
+pub struct Availability<'a> {
+    pub view: &'a View,
+    /// The replicas that are being refilled.
+    pub unreadable: BTreeSet<(NodeId, Partition)>,
+    /// The nodes that refuse new values.
+    pub full: BTreeSet<NodeId>,
+}
+
+impl Availability<'_> {
+    /// Whether every get with the bucket's quorum succeeds.
+    pub fn can_read(&self, bucket: &BucketName, partition: Partition) -> bool {
+        let Some(placement) = self.placement(partition) else { return false };
+        if bucket.is_strong() {
+            return self.has_majority(&placement, partition);
+        }
+        ReadPlan::new(self.view, &placement, bucket, partition, &QuorumOptions::default())
+            .is_ok_and(|plan| {
+                let count = |nodes: &[NodeId]| {
+                    nodes.iter().filter(|&&node| self.responds(node, &placement, partition)).count()
+                        as u8
+                };
+                // Fallbacks alone can't tell that a key doesn't exist.
+                let primaries = count(plan.primaries);
+                primaries >= plan.thresholds.primaries.max(1)
+                    && primaries + count(plan.fallbacks) >= plan.thresholds.total
+            })
+    }
+
+    /// Whether a put with the bucket's quorum succeeds.
+    pub fn can_write(&self, bucket: &BucketName, partition: Partition) -> bool {
+        let Some(placement) = self.placement(partition) else { return false };
+        let accepts = |node| self.is_up(node) && !self.full.contains(&node);
+        if bucket.is_strong() {
+            return self.has_majority(&placement, partition);
+        }
+        has_write_quorum(&placement, partition, &self.view.bucket(bucket), accepts)
+    }
+
+    fn has_majority(&self, placement: &Placement<'_>, partition: Partition) -> bool {
+        let mut sets = placement
+            .rings()
+            .flat_map(|ring| self.view.voters_among(&ring.table[partition.index()]));
+        sets.all(|voters| {
+            2 * voters.iter().filter(|&&node| self.responds(node, placement, partition)).count()
+                > voters.len()
+        })
+    }
+
+    fn placement(&self, partition: Partition) -> Option<Placement<'_>> {
+        Some(self.view.placement(self.view.ring.as_ref()?, partition, None))
+    }
+
+    /// A new owner responds even before it has the partition, but an owner that has lost it doesn't.
+    fn responds(&self, node: NodeId, placement: &Placement<'_>, partition: Partition) -> bool {
+        let has_lost = placement.read_ring.owns(node, partition)
+            && self.unreadable.contains(&(node, partition));
+        self.is_up(node) && !has_lost
+    }
+
+    fn is_up(&self, node: NodeId) -> bool {
+        !self.view.suspected.contains_key(&node) && !self.view.dead.contains(&node)
+    }
+}
