@@ -306,6 +306,12 @@ impl Client {
         cluster.map(|cluster: ClusterDocument| cluster.members)
     }
 
+    /// Fetches the cluster's id, or `None` if the node is too old to report it.
+    pub async fn cluster_id(&self) -> Result<Option<String>, ClientError> {
+        let members: Value = self.fetch_json(Call::get("/v1/members".to_owned())).await?;
+        Ok(members["cluster"].as_str().map(str::to_owned))
+    }
+
     /// Stages a change; nothing moves before a commit.
     pub async fn stage(&self, change: &StageRequest) -> Result<(), ClientError> {
         let body = serde_json::to_value(change)

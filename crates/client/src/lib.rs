@@ -103,7 +103,7 @@ pub use stored::{
     StoredLevelDocument, StoredPartDocument, StoredPartReport, StoredPrefixDocument,
 };
 pub use stored_object::{Expiry, StoredObject, StoredValue};
-pub use strong::{Conditions, Decided, Lease, Lock, StrongBucket, Versioned};
+pub use strong::{Conditions, Decided, Lease, Lock, StrongBucket, Tokens, Versioned};
 pub use tls::{InvalidPem, Tls};
 pub use transport::Client;
 pub use typed::{Bucket, Found, Merge, TypedError};

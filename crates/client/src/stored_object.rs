@@ -123,9 +123,22 @@ impl StoredValue {
 impl Client {
     /// Reads an object with all its values, omitting concurrent deletions.
     pub async fn get_stored(&self, name: ObjectName<'_>) -> Result<StoredObject, ClientError> {
+        self.get_stored_from(name, None).await
+    }
+
+    /// Like [`Self::get_stored`], but waits for `r` replicas instead of the bucket's number.
+    pub async fn get_stored_from(
+        &self,
+        name: ObjectName<'_>,
+        r: Option<u8>,
+    ) -> Result<StoredObject, ClientError> {
         // Use the batch API, because a plain get returns different details for a single value than for
         // siblings.
-        let get = json!({ "op": "get", "bucket": encode(name.bucket), "key": encode(name.key) });
+        let mut get =
+            json!({ "op": "get", "bucket": encode(name.bucket), "key": encode(name.key) });
+        if let Some(r) = r {
+            get["r"] = r.into();
+        }
         let mut call = Call::get("/v1/batch".to_owned());
         (call.method, call.body) = (Method::POST, get.to_string().into());
         call.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-ndjson"));

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{ETAG, IF_MATCH, IF_NONE_MATCH};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
+use serde::Deserialize;
 use uuid::Uuid;
 
 pub use self::lock::{Lease, Lock};
@@ -19,7 +20,7 @@ use crate::path::{Query, direct_path};
 use crate::ring::RingClient;
 use crate::route::{RetryPolicy, Route};
 use crate::stored_object::StoredValue;
-use crate::transport::{Call, problem};
+use crate::transport::{Call, Client, problem};
 
 const FENCE: HeaderName = HeaderName::from_static("stator-fence");
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
@@ -113,6 +114,24 @@ impl Conditions {
         }
         headers.extend(self.fence.map(|fence| (FENCE, HeaderValue::from(fence))));
         headers
+    }
+}
+
+/// The numbers that a strong key keeps even after a delete.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct Tokens {
+    /// The version of the last change; 0 if there was none, or its tombstone was collected.
+    pub version: u64,
+    /// The highest fencing token that a write has carried; 0 if none has.
+    pub fence: u64,
+}
+
+impl Client {
+    /// Reads a strong key's version and fence.
+    pub async fn tokens(&self, name: ObjectName<'_>) -> Result<Tokens, ClientError> {
+        let query = Query::default().with("tokens", Some("true".to_owned()));
+        self.fetch_json(Call::get(query.append_to(&direct_path(name.bucket, name.key)))).await
     }
 }
 

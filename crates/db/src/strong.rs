@@ -99,7 +99,8 @@ impl Db<'_> {
         Ok(Watch { revision: Revision::from_state(&self.read_strong(key).await?), since })
     }
 
-    pub(crate) async fn read_strong(&self, key: &ObjectKey) -> Result<StrongState, Error> {
+    /// Reads a strong key's whole state, which includes its fence.
+    pub async fn read_strong(&self, key: &ObjectKey) -> Result<StrongState, Error> {
         self.check_strong(key)?;
         if let Response::Strong(response) = self.read(|| read_operation(key)).await?
             && let StrongOutcome::State(state) = response.outcome

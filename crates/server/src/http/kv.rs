@@ -50,6 +50,7 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
         Method::GET | Method::HEAD => {
             let params = QueryParams::parse(target.query, GET_PARAMS)?;
             match params.get("member") {
+                _ if params.flag("tokens")? => Box::pin(strong::tokens(&api, key?, &params)).await,
                 _ if members::is_requested(&params) => {
                     Box::pin(members::handle(&api, key?, &params)).await
                 }

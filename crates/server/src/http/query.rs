@@ -17,6 +17,7 @@ pub(super) const KEYED_PARAMS: &[&str] =
 
 /// Parameters of a `GET` of one object.
 pub(super) const GET_PARAMS: &[&str] = &[
+    "tokens",
     "r",
     "pr",
     "w",

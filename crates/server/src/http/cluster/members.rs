@@ -16,6 +16,8 @@ use crate::member_state::state_name;
 pub(in crate::http) struct Document {
     /// The members by name, and nodes that want to join.
     members: Vec<Place>,
+    /// The cluster's id; null if the node knows no ring.
+    cluster: Option<String>,
 }
 
 /// Where a node is.
@@ -58,6 +60,9 @@ pub(in crate::http) async fn handle(api: SharedApi, request: Request) -> Handler
     let AdminResponse::Status(status) = status.map_err(|error| Problem::from_admin(&error))? else {
         return Err(Problem::unexpected_response(Intent::Read));
     };
-    let document = Document { members: status.members.iter().map(Place::from).collect() };
+    let document = Document {
+        members: status.members.iter().map(Place::from).collect(),
+        cluster: status.ring.map(|ring| ring.cluster.to_string()),
+    };
     Ok(json::response(StatusCode::OK, &document))
 }

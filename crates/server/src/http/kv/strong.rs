@@ -22,6 +22,7 @@ use stator_db::{HAS_SIBLINGS, Idempotency, Mutation, Preconditions};
 use super::{headers, reject_conditions, replicas_header};
 use crate::clock;
 use crate::http::api_state::ApiState;
+use crate::http::json;
 use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::query::QueryParams;
 
@@ -92,6 +93,13 @@ impl Conditions {
         });
         Preconditions { idempotency, ..self.guard }
     }
+}
+
+/// `GET` with `tokens=true`: the key's last version and highest fence, even if it is deleted.
+pub(super) async fn tokens(api: &ApiState, key: ObjectKey, params: &QueryParams) -> HandlerResult {
+    let StrongState { version, fence, .. } =
+        api.db(params.db_options()?).read_strong(&key).await.map_err(Problem::from_read)?;
+    Ok(json::response(StatusCode::OK, &serde_json::json!({ "version": version, "fence": fence })))
 }
 
 pub(super) fn respond(result: &StrongResponse, returns_sum: bool) -> HandlerResult {

@@ -102,7 +102,8 @@ fn get() -> OperationBuilder {
     .response("200", with_state_headers(single_value, replicas))
     .response("300", with_state_headers(multiple_choices, replicas))
     .response("304", with_state_headers(not_modified, replicas));
-    let read = with_query_params(read, &["member", "limit", "after", "order", "min", "max"]);
+    let read =
+        with_query_params(read, &["member", "limit", "after", "order", "min", "max", "tokens"]);
     let extra_errors: &[Kind] =
         &[kind::UNSUPPORTED, kind::WRONG_TYPE, kind::TYPED_INVALID, kind::CURSOR_INVALID];
     let not_found = parts::problem(Intent::Read, &[kind::NOT_FOUND]);

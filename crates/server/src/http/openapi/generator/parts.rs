@@ -250,6 +250,11 @@ fn describe_param(name: &str) -> (Schema, &'static str, Value) {
             "Also asks each member, and reports which requests fail.",
             json!("true"),
         ),
+        "tokens" => (
+            plain(one_of(&["true", "false"])),
+            "Returns the last `version` and the highest `fence` of a strong key as JSON, even if it is deleted.",
+            json!("false"),
+        ),
         "member" => (
             plain(text()),
             "Returns only this field of a map, or `true` for this member of a set.",
