@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::num::NonZeroUsize;
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use stator_core::lifecycle::Databases;
@@ -67,9 +68,15 @@ pub(crate) struct CopyArgs {
     /// Properties to override in the target, as for `stator bucket set`
     #[arg(value_name = "NAME=VALUE", value_parser = name_and_value)]
     pub(crate) settings: Vec<(String, String)>,
-    /// Keep copying new writes and deletes until Ctrl-C
+    /// Keep copying new writes and deletes until Ctrl-C, which first copies the last ones
     #[arg(long)]
     pub(crate) follow: bool,
+    /// Compare all objects again, and also replace values that the copy didn't write. Keys that only the target has stay
+    #[arg(long)]
+    pub(crate) overwrite: bool,
+    /// Where to keep the position and the record of copied versions [default: a file in ~/.local/state/stator]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) state_file: Option<PathBuf>,
     /// The number of objects to store at a time
     #[arg(long, default_value = "64", value_name = "N")]
     pub(crate) jobs: NonZeroUsize,

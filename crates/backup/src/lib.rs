@@ -53,6 +53,7 @@ mod settings;
 mod store;
 mod target;
 mod verify;
+mod versions;
 
 pub use files::retry;
 pub use format::{Backup, Contents, Time};

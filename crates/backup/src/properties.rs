@@ -94,6 +94,27 @@ pub(crate) fn scale_quorums(settings: &mut BucketSettings, new_n: u64) {
     }
 }
 
+/// Adapts a bucket's quorums to a copy with `changes`.
+pub(crate) fn inherit_quorums(settings: &mut BucketSettings, changes: &BucketSettings) {
+    if let Some(n) = changes.get("n").and_then(Value::as_u64) {
+        scale_quorums(settings, n);
+    }
+    let Some(n) = settings.get("n").and_then(Value::as_u64) else { return };
+    for (total, parts) in [("r", &["pr"][..]), ("w", &["dw", "pw", "node_confirms"])] {
+        for &name in parts.iter().chain([&total]) {
+            // Nodes report words as numbers. Unlike a number, a word also works with fewer than `n` nodes.
+            match settings.get(name).and_then(Value::as_u64) {
+                _ if changes.contains_key(total) => settings.remove(name),
+                Some(count @ 2..) if count == n => settings.insert(name.to_owned(), "all".into()),
+                Some(count @ 2..) if count == n / 2 + 1 => {
+                    settings.insert(name.to_owned(), "quorum".into())
+                }
+                _ => None,
+            };
+        }
+    }
+}
+
 /// If `bucket` is strong, removes the properties that can't be set on it. A strong bucket with legacy objects
 /// may still report them.
 pub(crate) fn drop_inapplicable(bucket: &[u8], overrides: &mut BucketSettings) {

@@ -2,14 +2,17 @@
 
 use std::io::{self, IsTerminal};
 use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
 use std::time::Instant;
 
 use bytes::Bytes;
 use serde_json::json;
+use stator_backup::Progress;
 use stator_backup::import::Totals;
 use stator_backup::import::copy::BucketCopy;
 use stator_client::Client;
 use stator_client::human::counted;
+use tokio::sync::Notify;
 
 use crate::cli::{Connection, CopyArgs};
 use crate::commands::files::{self, Bar};
@@ -18,7 +21,7 @@ use crate::key_format::format_key;
 use crate::output;
 use crate::signals::StopSignals;
 
-const RETRY_ADVICE: &str = "run the same copy again: objects that are equal are skipped";
+const RETRY_ADVICE: &str = "run the same copy again: it continues where it stopped";
 
 pub(super) async fn copy(args: CopyArgs) -> CommandResult {
     super::check_bucket_name(&args.target.to_string_lossy())?;
@@ -29,15 +32,32 @@ pub(super) async fn copy(args: CopyArgs) -> CommandResult {
     let client = args.connection.with_failover(args.connection.admin_client().await?).await?;
     let [source, target] =
         [&args.source, &args.target].map(|name| Bytes::copy_from_slice(name.as_bytes()));
-    let copy = BucketCopy { client, source, target, jobs: args.jobs.get(), follow: args.follow };
+    let copy = BucketCopy {
+        client,
+        source,
+        target,
+        jobs: args.jobs.get(),
+        follow: args.follow,
+        overwrite: args.overwrite,
+        state_file: args.state_file,
+        state_dir: state_dir(),
+    };
     copy.prepare(super::parse_settings(&args.settings)).await?;
     let (stop, bar) = (StopSignals::listen()?.first(), Bar::new(None));
     let (mut totals, started) = (Totals::default(), Instant::now());
+    let drain = Notify::new();
+    let interrupt = async {
+        let signal = stop.await.unwrap_or("a signal");
+        if args.follow {
+            bar.note(&format!("{signal}: copying the last changes; a second signal stops at once"));
+            drain.notify_one();
+            std::future::pending::<()>().await;
+        }
+        Failure::new(format!("{signal}: the copy is not complete")).with_advice(RETRY_ADVICE)
+    };
     tokio::select! {
-    result = copy.run(&mut totals, &bar) => result?,
-    Ok(signal) = stop => if !args.follow {
-    return Err(Failure::new(format!("{signal}: the copy is not complete")).with_advice(RETRY_ADVICE));
-    },
+        result = Box::pin(copy.run(drain.notified(), &mut totals, &bar)) => result?,
+        failure = interrupt => return Err(failure),
     }
     drop(bar);
     totals.seconds = started.elapsed().as_secs_f64();
@@ -58,6 +78,13 @@ pub(super) async fn copy(args: CopyArgs) -> CommandResult {
         return Err(failure.with_advice(format!("fix the errors above, and {RETRY_ADVICE}")));
     }
     Ok(Exit::Success)
+}
+
+/// The folder for state that outlives a command, by the XDG Base Directory Specification.
+fn state_dir() -> Option<PathBuf> {
+    let configured =
+        std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|dir| dir.is_absolute());
+    Some(configured.or_else(|| Some(std::env::home_dir()?.join(".local/state")))?.join("stator"))
 }
 
 pub(super) async fn drop_bucket(

@@ -68,6 +68,7 @@ pub(crate) fn stator(arguments: &[&str]) -> Command {
 /// Builds a command that doesn't inherit any `STATOR_*` variables.
 pub(super) fn isolated_command(program: &Path) -> Command {
     let mut command = Command::new(program);
+    command.env("XDG_STATE_HOME", env!("CARGO_TARGET_TMPDIR"));
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("STATOR_") {
             command.env_remove(name);

@@ -1,36 +1,34 @@
 //! Copies one bucket to another through the change feed, so that concurrent writes are included.
+//!
+//! The copy works in passes. Each applies all changes from before its start, so the lag is the time since the
+//! last complete pass began, and one more pass drains the copy.
 
-use std::collections::BTreeMap;
+mod decision;
+mod journal;
+mod session;
+mod tokens;
+mod writer;
 
-use bytes::Bytes;
-use futures_util::{StreamExt, stream};
-use serde_json::Value;
-use stator_client::{
-    BucketSettings, ChangeEvent, ChangesQuery, Client, ClientError, ObjectName, RequestOptions,
-    StoredValue,
-};
+use std::cell::Cell;
+use std::convert::Infallible;
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use stator_client::BucketSettings;
 use stator_tool::failure::Failure;
 use stator_tool::keys::format_key;
+use tokio::time::{Instant, sleep};
 
-use super::store::{Buckets, Store, StoreError, StoreOutcome};
+use self::session::Session;
 use super::totals::Totals;
 use crate::progress::Progress;
 use crate::{files, properties};
 
-/// The number of keys at which a batch is applied.
-const MAX_BATCH_KEYS: usize = 1024;
-/// The total value size at which a batch is applied.
-const MAX_BATCH_BYTES: usize = 32 << 20;
+const PASS_INTERVAL: Duration = Duration::from_millis(250);
+const LAG_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A copy from one bucket to another.
-pub struct BucketCopy {
-    pub client: Client,
-    pub source: Bytes,
-    pub target: Bytes,
-    pub jobs: usize,
-    /// Whether to keep following changes after catching up.
-    pub follow: bool,
-}
+pub use self::session::BucketCopy;
 
 impl BucketCopy {
     /// Creates the target with the source's properties plus `changes`. An existing target only gets
@@ -47,11 +45,8 @@ impl BucketCopy {
         if !properties::exists(&self.client.bucket(&self.target).await?) {
             settings = properties::overrides(&source, &properties::defaults(&self.client).await?);
             properties::drop_inapplicable(&self.target, &mut settings);
-            // Don't copy the source's quorums, which may be impossible with the new replica count.
-            if changes.contains_key("n") {
-                settings.retain(|name, _| !properties::QUORUM_FIELDS.contains(&name.as_str()));
-            }
         }
+        properties::inherit_quorums(&mut settings, &changes);
         settings.extend(changes);
         if !settings.is_empty() {
             files::retry(|| self.client.set_bucket(&self.target, &settings)).await?;
@@ -59,103 +54,50 @@ impl BucketCopy {
         Ok(())
     }
 
-    pub async fn run(&self, totals: &mut Totals, progress: &impl Progress) -> Result<(), Failure> {
-        let mut store = Store::new(self.client.clone(), Buckets::One);
-        store.operation = "copy";
-        let drops = self.target_drops().await?;
-        let mut changes = self
-            .client
-            .changes(&self.source, ChangesQuery { once: !self.follow, ..ChangesQuery::default() });
-        // Keep only the last change per key, so that a batch never writes one key twice concurrently.
-        let (mut batch, mut bytes, mut has_caught_up) = (BTreeMap::new(), 0, false);
-        while let Some(event) = changes.next().await.map_err(|error| self.source_failure(error))? {
-            let is_caught_up = matches!(event, ChangeEvent::Position { caught_up: true, .. });
-            let is_position = matches!(event, ChangeEvent::Position { .. });
-            match event {
-                ChangeEvent::Put { key, object } => {
-                    bytes += object.values.iter().map(|value| value.value.len()).sum::<usize>();
-                    batch.insert(key, object.values);
-                }
-                ChangeEvent::Delete { key } => _ = batch.insert(key, Vec::new()),
-                ChangeEvent::Position { .. } => {}
-            }
-            if is_position || batch.len() >= MAX_BATCH_KEYS || bytes >= MAX_BATCH_BYTES {
-                if self.target_drops().await? != drops {
-                    let message = format!(
-                        "the copy has stopped, since {} was dropped",
-                        format_key(&self.target)
-                    );
-                    return Err(
-                        Failure::new(message).with_advice("run the copy again to create it anew")
-                    );
-                }
-                self.apply(&store, std::mem::take(&mut batch), totals, progress).await?;
-                bytes = 0;
-            }
-            if self.follow && is_caught_up && !std::mem::replace(&mut has_caught_up, true) {
-                progress.note("the copy has caught up, and follows later changes: stop it with Ctrl-C once nothing writes to the source");
-            }
-        }
-        Ok(())
-    }
-
-    async fn target_drops(&self) -> Result<Option<Value>, ClientError> {
-        Ok(files::retry(|| self.client.bucket(&self.target)).await?.remove("drops"))
-    }
-
-    fn source_failure(&self, error: ClientError) -> Failure {
-        if !matches!(&error, ClientError::Problem(problem) if problem.status == 410) {
-            return error.into();
-        }
-        let (source, target) = (format_key(&self.source), format_key(&self.target));
-        Failure::new(format!("the copy has stopped, since {source} was dropped or its change feed has a gap; {target} keeps what was copied")).with_advice(format!("if {source} still exists, drop {target} and copy again"))
-    }
-
-    async fn apply(
+    /// Copies until the target has all changes from before the call or, if the copy follows, from before `stop`.
+    pub async fn run(
         &self,
-        store: &Store,
-        batch: BTreeMap<Bytes, Vec<StoredValue>>,
+        stop: impl Future<Output = ()>,
         totals: &mut Totals,
         progress: &impl Progress,
     ) -> Result<(), Failure> {
-        let write = async |(key, values): (Bytes, Vec<StoredValue>)| {
-            (self.write(store, &key, values).await, key)
-        };
-        let mut writes = stream::iter(batch).map(write).buffer_unordered(self.jobs);
-        while let Some((result, key)) = writes.next().await {
-            totals.read += 1;
-            progress.advance(1);
-            match result {
-                Ok(Some(outcome)) => totals.add(&outcome),
-                Ok(None) => totals.deleted += 1,
-                Err(StoreError::Fatal(failure)) => return Err(failure),
-                Err(failure) => {
-                    totals.add_failure(&failure);
-                    if let StoreError::Failed { reason, .. } | StoreError::Denied(reason) = failure
-                    {
-                        progress.failed(&format_key(&key), &reason);
+        let (mut stop, complete_until) = (pin!(stop), Cell::new(None));
+        let copy = async {
+            let mut session = Session::start(self, totals, progress).await?;
+            let mut is_last = !self.follow;
+            loop {
+                let (started, is_first) = (Instant::now(), complete_until.get().is_none());
+                match session.pass(is_first || is_last).await? {
+                    Ok(()) if is_last => return Ok(()),
+                    Err(incomplete) if is_last => return Err(incomplete),
+                    Ok(()) if is_first => {
+                        progress.note("the copy has caught up, and follows later changes: stop it with Ctrl-C once nothing writes to the source");
+                        complete_until.set(Some(started));
                     }
+                    Ok(()) => complete_until.set(Some(started)),
+                    Err(_) => {}
                 }
+                sleep(PASS_INTERVAL).await;
+                is_last = stop.as_mut().now_or_never().is_some();
             }
+        };
+        tokio::select! {
+            result = copy => result,
+            never = report_lag(&complete_until, progress), if self.follow => match never {},
         }
-        Ok(())
     }
+}
 
-    /// Stores a key's values. If there are none, deletes the key and returns `None`.
-    async fn write(
-        &self,
-        store: &Store,
-        key: &[u8],
-        values: Vec<StoredValue>,
-    ) -> Result<Option<StoreOutcome>, StoreError> {
-        if !values.is_empty() {
-            return store.store(&self.target, key, values).await.map(Some);
+async fn report_lag(
+    complete_until: &Cell<Option<Instant>>,
+    progress: &impl Progress,
+) -> Infallible {
+    loop {
+        sleep(LAG_REPORT_INTERVAL).await;
+        match complete_until.get() {
+            Some(time) => progress
+                .note(&format!("the target lags by at most {:.1} s", time.elapsed().as_secs_f64())),
+            None => progress.note("the target is not complete yet"),
         }
-        let (name, options) = (ObjectName { bucket: &self.target, key }, RequestOptions::default());
-        let result = files::retry(|| self.client.delete(name, None, &options)).await;
-        result.map(|_| None).map_err(|error| StoreError::Failed {
-            reason: error.to_string(),
-            outcome: error.outcome(),
-        })
     }
 }

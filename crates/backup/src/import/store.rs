@@ -59,6 +59,26 @@ struct BucketRules {
     has_ttl: bool,
 }
 
+/// An object's values, as its new bucket keeps them.
+#[derive(Default)]
+pub(super) struct NewValues {
+    pub(super) values: Vec<StoredValue>,
+    newest_only: bool,
+    has_ttl: bool,
+}
+
+impl NewValues {
+    fn equals(&self, existing: &[StoredValue]) -> bool {
+        let is_stored = |value| existing.iter().any(|stored| is_same(stored, value, self.has_ttl));
+        existing.len() == self.values.len() && self.values.iter().all(is_stored)
+    }
+
+    pub(super) fn outcome(&self) -> StoreOutcome {
+        let bytes = self.values.iter().map(|value| value.value.len() as u64).sum();
+        StoreOutcome::Put { bytes, newest_only: self.newest_only }
+    }
+}
+
 /// Writes to a cluster.
 pub(super) struct Store {
     client: Client,
@@ -89,27 +109,30 @@ impl Store {
     ) -> Result<StoreOutcome, StoreError> {
         match self.try_store(bucket, key, values).await {
             Ok(outcome) => outcome.ok_or(StoreError::BucketFull),
-            Err(error) if is_full(&error) && self.buckets == Buckets::Several => {
+            Err(error) => Err(self.classify(bucket, error).await),
+        }
+    }
+
+    /// Decides whether an error affects one object, its bucket or all of them.
+    pub(super) async fn classify(&self, bucket: &Bytes, error: ClientError) -> StoreError {
+        match error {
+            error if is_full(&error) && self.buckets == Buckets::Several => {
                 if !self.full_buckets.lock().await.insert(bucket.clone()) {
-                    return Err(StoreError::BucketFull);
+                    return StoreError::BucketFull;
                 }
                 let advice = bucket_full_advice(bucket);
-                Err(StoreError::refused(format!(
-                    "{error}; its other objects are left out: {advice}"
-                )))
+                StoreError::refused(format!("{error}; its other objects are left out: {advice}"))
             }
-            Err(error) if is_denied(&error) => Err(StoreError::Denied(error.to_string())),
+            error if is_denied(&error) => StoreError::Denied(error.to_string()),
             // The HTTP library rejects oversized headers itself, without an explanation.
-            Err(ClientError::Problem(problem)) if problem.status == 431 => {
-                Err(StoreError::refused(
-                    "its metadata has too many entries or more than 16 KiB: move it into the value"
-                        .to_owned(),
-                ))
-            }
-            Err(error) => Err(match fatal_error(self.operation, &error, bucket) {
+            ClientError::Problem(problem) if problem.status == 431 => StoreError::refused(
+                "its metadata has too many entries or more than 16 KiB: move it into the value"
+                    .to_owned(),
+            ),
+            error => match fatal_error(self.operation, &error, bucket) {
                 Some(failure) => StoreError::Fatal(failure),
                 None => StoreError::Failed { reason: error.to_string(), outcome: error.outcome() },
-            }),
+            },
         }
     }
 
@@ -118,12 +141,34 @@ impl Store {
         &self,
         bucket: &Bytes,
         key: &[u8],
-        mut values: Vec<StoredValue>,
+        values: Vec<StoredValue>,
     ) -> Result<Option<StoreOutcome>, ClientError> {
+        let object = self.adapt(bucket, values).await?;
+        if object.values.is_empty() {
+            return Ok(Some(StoreOutcome::Expired));
+        }
+        let name = ObjectName { bucket, key };
+        let existing = files::retry(|| self.client.get_stored(name)).await?;
+        if object.equals(&existing.values) {
+            return Ok(Some(StoreOutcome::Skipped));
+        }
+        if self.full_buckets.lock().await.contains(bucket) {
+            return Ok(None);
+        }
+        self.replace(name, &object, existing.context.as_ref()).await?;
+        Ok(Some(object.outcome()))
+    }
+
+    /// Selects the values that the bucket would keep.
+    pub(super) async fn adapt(
+        &self,
+        bucket: &Bytes,
+        mut values: Vec<StoredValue>,
+    ) -> Result<NewValues, ClientError> {
         let now = SystemTime::now();
         values.retain(|value| !matches!(value.expiry, Expiry::At(at) if at <= now));
         if values.is_empty() {
-            return Ok(Some(StoreOutcome::Expired));
+            return Ok(NewValues::default());
         }
         for value in &mut values {
             // Clamp the expiry as it will be stored, so that a second import finds it unchanged.
@@ -131,39 +176,34 @@ impl Store {
                 *at = human::clamp_time(*at);
             }
         }
-        let rules = self.rules(bucket).await?;
-        let newest_only = rules.is_single_valued && values.len() > 1;
+        let BucketRules { is_single_valued, has_ttl } = self.rules(bucket).await?;
+        let newest_only = is_single_valued && values.len() > 1;
         if newest_only {
             // RFC 3339 in UTC sorts chronologically. On a tie, the last value wins.
             let newest = values.into_iter().max_by(|a, b| a.written_at.cmp(&b.written_at));
             values = newest.into_iter().collect();
         }
-        let name = ObjectName { bucket, key };
-        let existing = files::retry(|| self.client.get_stored(name)).await?;
-        let is_stored = |value: &StoredValue| {
-            existing.values.iter().any(|stored| is_same(stored, value, rules.has_ttl))
-        };
-        if existing.values.len() == values.len() && values.iter().all(is_stored) {
-            return Ok(Some(StoreOutcome::Skipped));
-        }
-        if self.full_buckets.lock().await.contains(bucket) {
-            return Ok(None);
-        }
-        // A typed value replaces all existing values, so write it first.
+        // A typed value replaces all existing values, so it is written first.
         values.sort_by_key(|value| !is_typed(value));
-        let bytes = values.iter().map(|value| value.value.len() as u64).sum();
-        for value in values {
-            // Write every sibling with the same context, so that they replace the old versions but not each
-            // other.
-            let context = existing.context.as_ref();
-            match split_collection(bucket, &value) {
-                Some(parts) => self.put_in_parts(name, value, parts, context).await?,
+        Ok(NewValues { values, newest_only, has_ttl })
+    }
+
+    /// Writes every sibling with the same context, so that they replace the old versions but not each other.
+    pub(super) async fn replace(
+        &self,
+        name: ObjectName<'_>,
+        object: &NewValues,
+        context: Option<&Context>,
+    ) -> Result<(), ClientError> {
+        for value in &object.values {
+            match split_collection(name.bucket, value) {
+                Some(parts) => self.put_in_parts(name, value.clone(), parts, context).await?,
                 None => {
                     _ = files::retry(|| self.client.store(name, value.clone(), context)).await?;
                 }
             }
         }
-        Ok(Some(StoreOutcome::Put { bytes, newest_only }))
+        Ok(())
     }
 
     /// Stores a large collection in several requests. The first part replaces the object, and the rest add

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use serde_json::Value;
-use stator_client::{BackupSettings, BucketDocument, BucketSettings, Client, Detail};
+use stator_client::{BucketDocument, BucketSettings, Client, Detail};
 use stator_core::lifecycle::Databases;
 use stator_core::protocol::collect::CollectRound;
 use stator_core::quote::shell_word;
@@ -17,7 +17,7 @@ use stator_tool::survey::query_status;
 
 use super::{Restore, Selector, bucket_names, selected_prefixes};
 use crate::format::Backup;
-use crate::{files, properties};
+use crate::{files, properties, versions};
 
 /// An upper bound on how far a strong key's version can have advanced since the backup. A node that has lost
 /// its store skips ahead by the same amount (safety rule 21).
@@ -237,8 +237,6 @@ async fn raise_versions(
     if wanted > limit {
         differences.warnings.push(format!("the backup has versions or fences up to {max_version}, but new versions begin at {limit}: reset the fencing tokens that other systems remember"));
     }
-    let version_floor = Some(wanted.min(limit));
-    let settings = BackupSettings { users: None, versions_above: version_floor };
     for node in &survey.nodes {
         let name = &node.member.name;
         let prepare_error = |reason: String| {
@@ -246,9 +244,7 @@ async fn raise_versions(
                 "start all nodes and restore again, or name only buckets that are not strong",
             )
         };
-        let endpoint = client.endpoint().of_member(&node.member.http);
-        let endpoint = endpoint.map_err(|error| prepare_error(error.to_string()))?;
-        let result = Client::new(endpoint).set_backup_settings(&settings).await;
+        let result = versions::raise(client, &node.member, wanted.min(limit)).await;
         result.map_err(|error| prepare_error(error.to_string()))?;
     }
     Ok(())

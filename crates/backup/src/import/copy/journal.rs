@@ -1,0 +1,216 @@
+//! A copy's memory: its position in the source's feed, and the versions that it has written to the target.
+//!
+//! The file has one JSON record per line, and the last record of a key counts. It holds only hashes of keys and
+//! values. Losing it, or its tail, is safe: the copy then treats its own versions as another writer's.
+
+use std::collections::HashMap;
+use std::fs::{self, File, TryLockError};
+use std::io::{self, BufRead, BufReader, BufWriter, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use stator_tool::failure::Failure;
+use tempfile::NamedTempFile;
+
+/// The file is rewritten once it has this many records more than twice its keys.
+const MAX_EXTRA_RECORDS: usize = 10_000;
+
+pub(super) type Hash = u128;
+
+pub(super) fn hash(parts: &[&[u8]]) -> Hash {
+    let (mut hasher, mut bits) = (blake3::Hasher::new(), [0; 16]);
+    for part in parts {
+        hasher.update(&(part.len() as u64).to_le_bytes()).update(part);
+    }
+    hasher.finalize_xof().fill(&mut bits);
+    Hash::from_le_bytes(bits)
+}
+
+/// The copy's record of one key.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Entry {
+    /// The last state of the source that was applied.
+    pub(super) source: Hash,
+    /// The target's values that the copy has written, or was about to write.
+    pub(super) written: Vec<Hash>,
+}
+
+/// The copy that a journal belongs to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Header {
+    /// Identifies the cluster and the two buckets.
+    pub(super) copy: Hash,
+    /// How often the source and the target have been dropped.
+    pub(super) drops: [u64; 2],
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Checkpoint {
+    pub(super) position: Option<String>,
+    /// Whether the target may have keys that the feed won't mention.
+    pub(super) needs_listing: bool,
+    /// Whether the target had equal objects that the journal didn't know, as after a lost journal.
+    pub(super) has_earlier_copy: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Record {
+    Header(Header),
+    Key(Hash, Option<Entry>),
+    Checkpoint(Checkpoint),
+}
+
+pub(super) struct Journal {
+    header: Header,
+    entries: HashMap<Hash, Entry>,
+    pub(super) checkpoint: Checkpoint,
+    file: Option<(PathBuf, BufWriter<File>)>,
+    record_count: usize,
+}
+
+impl Journal {
+    pub(super) fn in_memory(header: Header) -> Self {
+        Self {
+            header,
+            entries: HashMap::new(),
+            checkpoint: Checkpoint::default(),
+            file: None,
+            record_count: 0,
+        }
+    }
+
+    /// Locks and reads the file. It starts afresh if either bucket was dropped since.
+    pub(super) fn open(path: &Path, header: Header) -> Result<Self, Failure> {
+        let refusal = |reason: &str| Failure::new(format!("{} {reason}", path.display()));
+        let file = File::options()
+            .read(true)
+            .append(true)
+            .create(true)
+            .mode(0o600)
+            .open(path)
+            .map_err(|error| io_failure(path, &error))?;
+        if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
+            return Err(refusal("is in use by another copy").with_advice("stop that copy first"));
+        }
+        let metadata = file.metadata().map_err(|error| io_failure(path, &error))?;
+        if !metadata.is_file() {
+            return Err(
+                refusal("is not a regular file").with_advice("name another with --state-file")
+            );
+        }
+        let mut records =
+            BufReader::new(&file).lines().map_while(|line| serde_json::from_str(&line.ok()?).ok());
+        let mut journal = Self::in_memory(header);
+        match records.next() {
+            Some(Record::Header(saved)) if saved == journal.header => {
+                records.for_each(|record| journal.apply(record));
+            }
+            Some(Record::Header(saved)) if saved.copy == journal.header.copy => {}
+            None if metadata.len() == 0 => {}
+            _ => {
+                return Err(refusal("is not the state of this copy")
+                    .with_advice("name another with --state-file"));
+            }
+        }
+        fs::canonicalize(path)
+            .and_then(|path| journal.rewrite(path))
+            .map_err(|error| io_failure(path, &error))?;
+        Ok(journal)
+    }
+
+    fn apply(&mut self, record: Record) {
+        match record {
+            Record::Key(key, Some(entry)) => _ = self.entries.insert(key, entry),
+            Record::Key(key, None) => _ = self.entries.remove(&key),
+            Record::Checkpoint(checkpoint) => self.checkpoint = checkpoint,
+            // A second header discards all earlier records.
+            Record::Header(_) => (self.entries, self.checkpoint) = Default::default(),
+        }
+    }
+
+    /// Replaces the file with one that has no outdated records.
+    fn rewrite(&mut self, path: PathBuf) -> io::Result<()> {
+        let mut temp = BufWriter::new(NamedTempFile::new_in(path.parent().unwrap_or(&path))?);
+        write_record(&mut temp, &Record::Header(self.header.clone()))?;
+        for (&key, entry) in &self.entries {
+            write_record(&mut temp, &Record::Key(key, Some(entry.clone())))?;
+        }
+        write_record(&mut temp, &Record::Checkpoint(self.checkpoint.clone()))?;
+        let temp = temp.into_inner()?;
+        temp.as_file().sync_data()?;
+        // Some file systems have no locks.
+        _ = temp.as_file().try_lock();
+        let file = temp.persist(&path)?;
+        (self.file, self.record_count) = (Some((path, BufWriter::new(file))), self.entries.len());
+        Ok(())
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Option<&Entry> {
+        self.entries.get(&hash(&[key]))
+    }
+
+    pub(super) fn set(&mut self, key: &[u8], entry: Option<Entry>) -> Result<(), Failure> {
+        self.append(Record::Key(hash(&[key]), entry))
+    }
+
+    pub(super) fn clear(&mut self) -> Result<(), Failure> {
+        self.append(Record::Header(self.header.clone()))
+    }
+
+    fn append(&mut self, record: Record) -> Result<(), Failure> {
+        if let Some((path, file)) = &mut self.file {
+            write_record(file, &record).map_err(|error| io_failure(path, &error))?;
+        }
+        self.record_count += 1;
+        self.apply(record);
+        Ok(())
+    }
+
+    /// Makes the checkpoint and all entries durable.
+    pub(super) fn sync(&mut self) -> Result<(), Failure> {
+        self.append(Record::Checkpoint(self.checkpoint.clone()))?;
+        let Some((path, file)) = &mut self.file else { return Ok(()) };
+        let path = path.clone();
+        let result = if self.record_count > 2 * self.entries.len() + MAX_EXTRA_RECORDS {
+            self.rewrite(path.clone())
+        } else {
+            file.flush().and_then(|()| file.get_ref().sync_data())
+        };
+        result.map_err(|error| io_failure(&path, &error))
+    }
+}
+
+fn write_record(out: &mut impl Write, record: &Record) -> io::Result<()> {
+    serde_json::to_writer(&mut *out, record)?;
+    out.write_all(b"\n")
+}
+
+fn io_failure(path: &Path, error: &io::Error) -> Failure {
+    Failure::new(format!("the copy's state can't be kept in {}: {error}", path.display()))
+        .with_advice("check its folder and the free space, or name another file with --state-file")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn survives_torn_tail_but_not_drop() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = dir.path().join("state");
+        let open = |copy, drops| Journal::open(&path, Header { copy, drops }).ok();
+        let entry = Entry { source: Hash::MAX, written: vec![2] };
+        let mut journal = open(1, [0, 0]).expect("created");
+        assert!(journal.set(b"a", Some(entry.clone())).and_then(|()| journal.sync()).is_ok());
+        assert!(open(1, [0, 0]).is_none(), "it is locked");
+        drop(journal);
+        let bytes = fs::read(&path).expect("readable");
+        fs::write(&path, &bytes[..bytes.len() - 5]).expect("writable");
+
+        assert!(open(2, [0, 0]).is_none(), "it belongs to another copy");
+        assert_eq!(open(1, [0, 0]).expect("opened").get(b"a"), Some(&entry));
+        assert_eq!(open(1, [1, 0]).expect("opened").get(b"a"), None);
+    }
+}

@@ -1,0 +1,401 @@
+//! One run of a copy: reads the source's changes, applies them in batches, and keeps the journal.
+
+use std::collections::{BTreeMap, HashSet};
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use serde_json::Value;
+use stator_client::human::{counted, name_list};
+use stator_client::{
+    BucketDocument, ChangeEvent, ChangesQuery, Client, ClientError, KeysQuery, ObjectName,
+    RingClient, RingOptions, Since, StoredValue, Tokens,
+};
+use stator_tool::failure::Failure;
+use stator_tool::keys::format_key;
+
+use super::decision::{Decision, content_hash};
+use super::journal::{Hash, Header, Journal, hash};
+use super::tokens::TokenCopy;
+use super::writer::{KeyChange, Writer};
+use crate::files;
+use crate::import::store::{Buckets, Store, StoreError, is_denied};
+use crate::import::totals::Totals;
+use crate::progress::Progress;
+
+/// The number of keys at which a batch is applied.
+const MAX_BATCH_KEYS: usize = 1024;
+/// The total value size at which a batch is applied.
+const MAX_BATCH_BYTES: usize = 32 << 20;
+
+/// A copy from one bucket to another.
+pub struct BucketCopy {
+    pub client: Client,
+    pub source: Bytes,
+    pub target: Bytes,
+    pub jobs: usize,
+    /// Whether to keep following changes after catching up.
+    pub follow: bool,
+    /// Whether the source's values also replace versions that the copy has not written.
+    pub overwrite: bool,
+    /// The journal's file. By default, it is in `state_dir`.
+    pub state_file: Option<PathBuf>,
+    pub state_dir: Option<PathBuf>,
+}
+
+impl BucketCopy {
+    async fn buckets(&self) -> Result<[BucketDocument; 2], ClientError> {
+        let fetch = |bucket| files::retry(move || self.client.bucket(bucket));
+        Ok([fetch(&self.source).await?, fetch(&self.target).await?])
+    }
+
+    async fn open_journal(
+        &self,
+        drops: [u64; 2],
+        progress: &impl Progress,
+    ) -> Result<Journal, Failure> {
+        let cluster = files::retry(|| self.client.cluster_id())
+            .await?
+            .unwrap_or_else(|| self.client.endpoint().to_string());
+        let header =
+            Header { copy: hash(&[cluster.as_bytes(), &self.source, &self.target]), drops };
+        let default_path = || {
+            let is_writable = |dir: &&PathBuf| {
+                std::fs::create_dir_all(dir).and_then(|()| tempfile::tempfile_in(dir)).is_ok()
+            };
+            Some(
+                self.state_dir
+                    .as_ref()
+                    .filter(is_writable)?
+                    .join(format!("copy-{:032x}.jsonl", header.copy)),
+            )
+        };
+        let Some(path) = self.state_file.clone().or_else(default_path) else {
+            progress.warn("this copy can't be resumed, since there is no folder for its state: pass --state-file");
+            return Ok(Journal::in_memory(header));
+        };
+        Journal::open(&path, header)
+    }
+
+    /// Returns `None` if the user may not list the target.
+    async fn is_target_empty(&self) -> Result<Option<bool>, ClientError> {
+        let mut keys =
+            self.client.keys(&self.target, KeysQuery { limit: Some(1), ..KeysQuery::default() });
+        match files::next_key(&mut keys).await {
+            Err(error) if is_denied(&error) => Ok(None),
+            first => Ok(Some(first?.is_none())),
+        }
+    }
+}
+
+fn number(bucket: &BucketDocument, name: &str) -> u64 {
+    bucket.get(name).and_then(Value::as_u64).unwrap_or(0)
+}
+
+pub(super) struct Session<'a, P> {
+    copy: &'a BucketCopy,
+    totals: &'a mut Totals,
+    progress: &'a P,
+    writer: Writer,
+    journal: Journal,
+    tokens: Option<TokenCopy>,
+    drops: [u64; 2],
+    /// The source's `w`. This many unreachable members can hide an acknowledged write.
+    write_quorum: u64,
+    /// After a failure, the journal keeps an earlier position, so that the next run retries the key.
+    position: Option<String>,
+    /// The last change of each key, so that a batch never writes one key twice concurrently.
+    batch: BTreeMap<Bytes, Vec<StoredValue>>,
+    batch_bytes: usize,
+    /// The keys that the listing of the target can skip.
+    visited: HashSet<Hash>,
+    needs_listing: bool,
+}
+
+impl<'a, P: Progress> Session<'a, P> {
+    pub(super) async fn start(
+        copy: &'a BucketCopy,
+        totals: &'a mut Totals,
+        progress: &'a P,
+    ) -> Result<Self, Failure> {
+        let (client, [source, target]) = (&copy.client, copy.buckets().await?);
+        let drops = [&source, &target].map(|bucket| number(bucket, "drops"));
+        let mut journal = copy.open_journal(drops, progress).await?;
+        if copy.is_target_empty().await? == Some(true) {
+            journal.clear()?;
+        } else if copy.overwrite || journal.checkpoint.position.is_none() {
+            (journal.checkpoint.position, journal.checkpoint.needs_listing) = (None, true);
+        } else {
+            progress.note("the copy resumes from its saved position; --overwrite would compare all objects again");
+        }
+        let mut store = Store::new(client.clone(), Buckets::One);
+        store.operation = "copy";
+        let strong = copy.target.starts_with(b"strong.").then(|| {
+            RingClient::new(RingOptions::new(client.endpoint().clone())).strong(copy.target.clone())
+        });
+        // A small cluster has fewer replicas than `n`.
+        let members = client
+            .members()
+            .await?
+            .iter()
+            .filter(|member| member.is_up() || member.is_down())
+            .count() as u64;
+        let overlap = (number(&target, "n").min(members) + 1).saturating_sub(number(&target, "w"));
+        let read_quorum =
+            (strong.is_none() && overlap > number(&target, "r")).then_some(overlap as u8);
+        Ok(Self {
+            writer: Writer {
+                client: client.clone(),
+                store,
+                bucket: copy.target.clone(),
+                strong,
+                read_quorum,
+                overwrite: copy.overwrite,
+            },
+            tokens: TokenCopy::start(client, [&copy.source, &copy.target], progress).await?,
+            write_quorum: number(&source, "w").max(1),
+            position: journal.checkpoint.position.clone(),
+            needs_listing: journal.checkpoint.needs_listing,
+            batch: BTreeMap::new(),
+            batch_bytes: 0,
+            visited: HashSet::new(),
+            copy,
+            totals,
+            progress,
+            journal,
+            drops,
+        })
+    }
+
+    /// Applies all changes so far. The inner error says that unreachable members may have more. A thorough pass
+    /// also carries over the tokens of deleted strong keys, which the feed omits.
+    pub(super) async fn pass(&mut self, is_thorough: bool) -> Result<Result<(), Failure>, Failure> {
+        let unreachable = self.read_feed().await?;
+        if unreachable.len() as u64 >= self.write_quorum {
+            let message = format!(
+                "the copy is not complete, since {} can't be reached",
+                name_list(unreachable)
+            );
+            return Ok(Err(
+                Failure::new(message).with_advice("start these nodes, and run the copy again")
+            ));
+        }
+        if self.needs_listing {
+            self.check_target_keys().await?;
+        }
+        if is_thorough && self.tokens.is_some() {
+            self.copy_tombstones().await?;
+        }
+        if let Some(tokens) = self.tokens.as_mut().filter(|_| is_thorough) {
+            tokens.raise_above_all(&self.copy.client, self.progress).await?;
+        }
+        Ok(Ok(()))
+    }
+
+    /// Returns the unreachable members.
+    async fn read_feed(&mut self) -> Result<Vec<String>, Failure> {
+        let BucketCopy { client, source, .. } = self.copy;
+        let open = |since| {
+            client.changes(source, ChangesQuery { since, once: true, ..ChangesQuery::default() })
+        };
+        let mut changes = open(self.position.clone().map_or(Since::Beginning, Since::Position));
+        let mut missing = Vec::new();
+        loop {
+            match changes.next().await {
+                Ok(Some(ChangeEvent::Put { key, object })) => self.push(key, object.values).await?,
+                Ok(Some(ChangeEvent::Delete { key })) => self.push(key, Vec::new()).await?,
+                Ok(Some(ChangeEvent::Position { position, unreachable, .. })) => {
+                    self.flush().await?;
+                    (self.position, missing) = (Some(position), unreachable);
+                    self.save()?;
+                }
+                Ok(None) => return Ok(missing),
+                Err(ClientError::Problem(problem)) if problem.status == 410 => {
+                    self.flush().await?;
+                    self.progress.note(
+                        "the source's change feed has a gap, so all objects are compared again",
+                    );
+                    (self.position, self.needs_listing, self.visited) =
+                        (None, true, HashSet::new());
+                    changes = open(Since::Beginning);
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    fn save(&mut self) -> Result<(), Failure> {
+        if self.totals.failed == 0 {
+            self.journal.checkpoint.position.clone_from(&self.position);
+            self.journal.checkpoint.needs_listing = self.needs_listing;
+        }
+        self.journal.sync()
+    }
+
+    /// Finds the keys that were deleted from the source while the copy had no position.
+    async fn check_target_keys(&mut self) -> Result<(), Failure> {
+        let mut keys = self.copy.client.keys(&self.copy.target, KeysQuery::default());
+        let (mut foreign_count, mut example) = (0, None);
+        loop {
+            let key = match files::next_key(&mut keys).await {
+Ok(Some(entry)) if self.visited.contains(&hash(&[&entry.key])) => continue,
+Ok(Some(entry)) => entry.key,
+Ok(None) => break,
+Err(error) if is_denied(&error) => break self.progress.warn("keys from an earlier copy may stay in the target: looking for them requires the list permission there"),
+Err(error) => return Err(error.into()),
+};
+            if self.journal.get(&key).is_some() || self.journal.checkpoint.has_earlier_copy {
+                self.push_current(key).await?;
+            } else {
+                foreign_count += 1;
+                example.get_or_insert(key);
+            }
+        }
+        if let Some(key) = example {
+            self.progress.warn(&format!(
+                "the target keeps {} that the source doesn't have, such as {}",
+                counted(foreign_count, "key"),
+                format_key(&key)
+            ));
+        }
+        self.flush().await?;
+        (self.needs_listing, self.visited) = (false, HashSet::new());
+        self.journal.checkpoint.has_earlier_copy &= self.totals.failed > 0;
+        self.save()
+    }
+
+    async fn copy_tombstones(&mut self) -> Result<(), Failure> {
+        let query = KeysQuery { include: Some("tombstone".to_owned()), ..KeysQuery::default() };
+        let mut keys = self.copy.client.keys(&self.copy.source, query);
+        while let Some(entry) = files::next_key(&mut keys).await? {
+            self.push_current(entry.key).await?;
+        }
+        self.flush().await?;
+        self.save()
+    }
+
+    async fn push_current(&mut self, key: Bytes) -> Result<(), Failure> {
+        let name = ObjectName { bucket: &self.copy.source, key: &key };
+        let object = files::retry(|| self.copy.client.get_stored(name)).await?;
+        self.push(key, object.values).await
+    }
+
+    async fn push(&mut self, key: Bytes, values: Vec<StoredValue>) -> Result<(), Failure> {
+        if self.needs_listing {
+            self.visited.insert(hash(&[&key]));
+        }
+        self.batch_bytes += values.iter().map(|value| value.value.len()).sum::<usize>();
+        self.batch.insert(key, values);
+        if self.batch.len() >= MAX_BATCH_KEYS || self.batch_bytes >= MAX_BATCH_BYTES {
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    /// Fails if either bucket was dropped. A dropped source must not look as if all its keys were deleted.
+    async fn check_drops(&self) -> Result<(), Failure> {
+        let drops = self.copy.buckets().await?.map(|bucket| number(&bucket, "drops"));
+        let (source, target) = (format_key(&self.copy.source), format_key(&self.copy.target));
+        if drops[0] != self.drops[0] {
+            return Err(Failure::new(format!(
+                "the copy has stopped, since {source} was dropped; {target} keeps what was copied"
+            )));
+        }
+        if drops[1] != self.drops[1] {
+            return Err(Failure::new(format!("the copy has stopped, since {target} was dropped"))
+                .with_advice("run the copy again to create it anew"));
+        }
+        Ok(())
+    }
+
+    /// Takes the batch, and records its values before they are written, in case the process dies meanwhile.
+    async fn prepare_batch(&mut self) -> Result<Vec<KeyChange>, Failure> {
+        let (copy, batch) = (self.copy, std::mem::take(&mut self.batch));
+        let read = async |(key, values): (Bytes, _)| {
+            let name = ObjectName { bucket: &copy.source, key: &key };
+            let tokens = if self.tokens.is_some() {
+                files::retry(|| copy.client.tokens(name)).await?
+            } else {
+                Tokens::default()
+            };
+            let (object, entry) = (
+                self.writer.store.adapt(&copy.target, values).await?,
+                self.journal.get(&key).cloned(),
+            );
+            Ok::<_, ClientError>((
+                KeyChange { key, object, fence: tokens.fence, entry },
+                tokens.version,
+            ))
+        };
+        let (changes, versions): (Vec<_>, Vec<_>) =
+            stream::iter(batch).map(read).buffer_unordered(copy.jobs).try_collect().await?;
+        if let Some(tokens) = &mut self.tokens {
+            tokens.max_version = versions.into_iter().fold(tokens.max_version, u64::max);
+            tokens.raise_above_seen(&copy.client).await;
+        }
+        for change in changes.iter().filter(|change| !change.object.values.is_empty()) {
+            let mut intent = change.entry.clone().unwrap_or_default();
+            intent.written.extend(change.object.values.iter().map(content_hash));
+            self.journal.set(&change.key, Some(intent))?;
+        }
+        self.batch_bytes = 0;
+        self.journal.sync().map(|()| changes)
+    }
+
+    async fn flush(&mut self) -> Result<(), Failure> {
+        self.check_drops().await?;
+        if self.batch.is_empty() {
+            return Ok(());
+        }
+        let changes = self.prepare_batch().await?;
+        let Self { copy, totals, progress, writer, journal, .. } = self;
+        let mut results = stream::iter(changes)
+            .map(async |change| (writer.apply(&change).await, change))
+            .buffer_unordered(copy.jobs);
+        while let Some((result, change)) = results.next().await {
+            totals.read += 1;
+            progress.advance(1);
+            let failure = match result {
+                Ok((decision, entry)) => {
+                    journal.set(&change.key, entry)?;
+                    journal.checkpoint.has_earlier_copy |= change.entry.is_none()
+                        && !change.object.values.is_empty()
+                        && decision != Decision::Replace;
+                    let Err(conflict) = count(decision, &change, totals) else { continue };
+                    conflict
+                }
+                Err(error) => writer.store.classify(&copy.target, error).await,
+            };
+            totals.add_failure(&failure);
+            match failure {
+                StoreError::Fatal(failure) => return Err(failure),
+                StoreError::Failed { reason, .. } | StoreError::Denied(reason) => {
+                    progress.failed(&format_key(&change.key), &reason);
+                }
+                StoreError::BucketFull => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Counts a key's outcome, unless it is a conflict.
+fn count(decision: Decision, change: &KeyChange, totals: &mut Totals) -> Result<(), StoreError> {
+    let is_deleted = change.object.values.is_empty();
+    match decision {
+        Decision::Replace => totals.add(&change.object.outcome()),
+        Decision::Delete | Decision::Equal if is_deleted => totals.deleted += 1,
+        Decision::Delete | Decision::Equal | Decision::Keep => totals.skipped += 1,
+        Decision::Conflict => {
+            let advice = if is_deleted {
+                "the source has none: delete it if it is stale, or keep it with --overwrite"
+            } else {
+                "the source has a different one: make the two equal, or replace it with --overwrite"
+            };
+            return Err(StoreError::refused(format!(
+                "the target has a value that this copy didn't write, and {advice}"
+            )));
+        }
+    }
+    Ok(())
+}
