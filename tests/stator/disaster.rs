@@ -3,7 +3,9 @@
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{Node, Redis, Request, assert_success, json, run, stderr, wait_until};
+use crate::harness::{
+    Cluster, Node, Redis, Request, assert_success, json, run, stderr, wait_until,
+};
 
 const SECRET: &str = "correct horse battery staple";
 
@@ -220,4 +222,24 @@ fn bucket_dropped_during_backup_is_missing_not_empty() {
         assert!(!output.status.success() && stderr(&output).contains("carts was dropped"));
     }
     assert_success(&node.cli(&["restore", target, "photos"]));
+}
+
+#[test]
+fn status_names_failing_requests_release_and_last_backup() {
+    let mut cluster = Cluster::three();
+    let status = |cluster: &Cluster| assert_success(&cluster.nodes[0].cli(&["cluster", "status"]));
+    wait_until("the format is raised", || {
+        status(&cluster).contains("(data format 2): n1, n2, n3\nlast backup: none").then_some(())
+    });
+    assert_success(&cluster.nodes[0].cli(&["bucket", "set", "ledger", "w=all"]));
+    assert_eq!(cluster.nodes[1].send(&Request::new("POST", "/v1/backup/complete")).status, 204);
+    cluster.nodes[2].kill();
+    wait_until("the status names the bucket and the backup", || {
+        let text = status(&cluster);
+        ["Reads and writes work, except for some keys", "such as ledger.", " ago\n"]
+            .iter()
+            .all(|part| text.contains(part))
+            .then_some(())
+    });
+    assert_eq!(cluster.nodes[0].send(&Request::put("/v1/kv/ledger/a", "1")).status, 503);
 }

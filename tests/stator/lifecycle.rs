@@ -1,5 +1,9 @@
 //! Listing and deleting by prefix, and dropping, copying and converting buckets, on real nodes.
 
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use crate::harness::{
@@ -227,6 +231,77 @@ fn bucket_copy_overrides_properties_and_follows_changes() {
     assert_success(&node.cli(&["bucket", "drop", "carts2", "--yes"]));
     let status = wait_until("the copy stops", || follower.try_wait().expect("the process is ours"));
     assert_eq!((status.code(), keys(&node, "carts2")), (Some(1), String::new()));
+}
+
+#[test]
+fn resumed_copy_changes_only_its_own_versions() {
+    let (dir, node) = Node::standalone(&[]);
+    assert_success(&node.cli(&["bucket", "set", "old", "conflicts=lww", "r=1", "w=all"]));
+    for key in ["both", "deleted", "renewed", "updated"] {
+        put(&node, &format!("old/{key}"), "first");
+    }
+    let copy =
+        |flags: &[&str]| node.cli(&[&["bucket", "copy", "old", "new", "n=2"], flags].concat());
+    assert_success(&copy(&[]));
+    let properties = json(&node.cli(&["bucket", "get", "new", "--json"]));
+    assert_eq!([&properties["r"], &properties["w"]], [1, 2]);
+
+    for name in ["old/both", "new/both", "new/renewed", "old/updated", "new/other"] {
+        put(&node, name, name);
+    }
+    for key in ["deleted", "renewed"] {
+        assert_success(&node.cli(&["delete", "old", key]));
+    }
+    let value = |key| node.send(&Request::get(format!("/v1/kv/new/{key}"))).body;
+    // A conflict keeps failing until it is resolved.
+    for output in [copy(&[]), copy(&[])] {
+        assert_eq!(
+            (output.status.code(), stderr(&output).matches("failed: ").count()),
+            (Some(1), 1)
+        );
+        assert!(stderr(&output).contains("failed: both: "), "{}", stderr(&output));
+    }
+    assert_eq!([value("both"), value("updated")], [&b"new/both"[..], b"old/updated"]);
+    assert_success(&copy(&["--overwrite"]));
+    assert_eq!(value("both"), b"old/both");
+
+    let without_state = copy(&["--state-file", &dir.path().join("state").to_string_lossy()]);
+    assert!(!without_state.status.success() && stderr(&without_state).contains("failed: other: "));
+    assert_eq!(keys(&node, "new"), "both other renewed updated ");
+}
+
+#[test]
+fn following_copy_drains_and_keeps_tokens() {
+    let (_dir, node) = Node::standalone(&[]);
+    let fenced = |name, fence| {
+        node.send(&Request::put(format!("/v1/kv/{name}"), "a").header("Stator-Fence", fence)).status
+    };
+    let version = |name| {
+        put(&node, name, "a")
+            .header("etag")
+            .and_then(|tag| tag.trim_matches('"').parse::<u64>().ok())
+    };
+    assert_eq!(fenced("strong.old/deleted", "50"), 204);
+    assert_success(&node.cli(&["delete", "strong.old", "deleted"]));
+    let mut command = node.cli_command(&["bucket", "copy", "strong.old", "strong.new", "--follow"]);
+    let mut copy = command.stderr(Stdio::piped()).spawn().expect("it was built");
+    let mut notes = BufReader::new(copy.stderr.take().expect("a pipe")).lines();
+    assert!(notes.any(|line| line.expect("text").contains("caught up")));
+
+    // The last writes are still in the backlog when the signal arrives.
+    let signal =
+        |signal| kill_process(Pid::from_child(&copy), signal).expect("the process is ours");
+    signal(Signal::STOP);
+    assert_eq!(fenced("strong.old/report", "50"), 204);
+    let last_token = (0..30).map(|_| version("strong.old/lock")).max().flatten();
+    assert_success(&node.cli(&["delete", "strong.old", "lock"]));
+    signal(Signal::INT);
+    signal(Signal::CONT);
+    assert!(copy.wait().expect("the process is ours").success());
+
+    assert_eq!(keys(&node, "strong.new"), "report ");
+    assert_eq!([fenced("strong.new/report", "49"), fenced("strong.new/deleted", "49")], [412; 2]);
+    assert!(version("strong.new/lock") > last_token);
 }
 
 #[test]
