@@ -126,10 +126,14 @@ fn check_minter<'r>(
         return Err(RequestError::Moving { partition });
     }
     // While a partition moves, this node may be a fallback in both rings, and its copy counts once in each.
-    let minter = MinterRole::new(me, serving, other.as_deref());
+    let mut minter = MinterRole::new(me, serving, other.as_deref());
     let is_reachable = |node: NodeId| node != me && reaches(node);
     serving.check_reachable(me, is_reachable, usize::from(!is_primary))?;
     if let Some(other) = other {
+        if is_primary && let Some(owner) = &mut minter.other_ring_owner {
+            // Standing in for a reachable primary would add no copy.
+            *owner = other.primaries.iter().copied().find(|&node| !reaches(node)).unwrap_or(*owner);
+        }
         other.check_reachable(me, is_reachable, usize::from(minter.other_ring_owner.is_some()))?;
     }
     Ok(minter)
