@@ -244,7 +244,7 @@ fn resumed_copy_changes_only_its_own_versions() {
         |flags: &[&str]| node.cli(&[&["bucket", "copy", "old", "new", "n=2"], flags].concat());
     assert_success(&copy(&[]));
     let properties = json(&node.cli(&["bucket", "get", "new", "--json"]));
-    assert_eq!([&properties["r"], &properties["w"]], [1, 2]);
+    assert_eq!([&properties["r"], &properties["w"]], [&json!(1), &json!("all")]);
 
     for name in ["old/both", "new/both", "new/renewed", "old/updated", "new/other"] {
         put(&node, name, name);
@@ -268,6 +268,16 @@ fn resumed_copy_changes_only_its_own_versions() {
     let without_state = copy(&["--state-file", &dir.path().join("state").to_string_lossy()]);
     assert!(!without_state.status.success() && stderr(&without_state).contains("failed: other: "));
     assert_eq!(keys(&node, "new"), "both other renewed updated ");
+}
+
+#[test]
+fn copy_follows_counter_into_strong_bucket() {
+    let (_dir, node) = Node::standalone(&[]);
+    for total in [b"1", b"2"] {
+        assert_eq!(node.send(&Request::new("POST", "/v1/kv/old/visits?add=1")).status, 200);
+        assert_success(&node.cli(&["bucket", "copy", "old", "strong.new"]));
+        assert_eq!(node.send(&Request::get("/v1/kv/strong.new/visits")).body, total);
+    }
 }
 
 #[test]

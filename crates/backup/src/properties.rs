@@ -85,8 +85,14 @@ pub(crate) fn exists(bucket: &BucketDocument) -> bool {
 /// Changes `n`, and the quorums in proportion. A majority stays one, and `r + w > n` stays true.
 pub(crate) fn scale_quorums(settings: &mut BucketSettings, new_n: u64) {
     let Some(old_n) = settings.get("n").and_then(Value::as_u64).filter(|n| *n > 0) else { return };
+    // Beside `all`, one replica always overlaps.
+    let keeps_ones =
+        ["r", "w"].iter().any(|name| settings.get(*name).is_some_and(|level| level == "all"));
     for name in QUORUM_FIELDS {
         let Some(count) = settings.get(name).and_then(Value::as_u64) else { continue };
+        if count == 1 && name != "n" && keeps_ones {
+            continue;
+        }
         let is_majority = name != "n" && count == old_n / 2 + 1;
         let count =
             if is_majority { new_n / 2 + 1 } else { count.saturating_mul(new_n).div_ceil(old_n) };
@@ -94,25 +100,38 @@ pub(crate) fn scale_quorums(settings: &mut BucketSettings, new_n: u64) {
     }
 }
 
-/// Adapts a bucket's quorums to a copy with `changes`.
-pub(crate) fn inherit_quorums(settings: &mut BucketSettings, changes: &BucketSettings) {
-    if let Some(n) = changes.get("n").and_then(Value::as_u64) {
-        scale_quorums(settings, n);
+/// A numeric property. A quorum may also be a word, which is resolved against `n`.
+pub(crate) fn number(bucket: &BucketSettings, name: &str) -> Option<u64> {
+    let (value, n) = (bucket.get(name)?, bucket.get("n").and_then(Value::as_u64));
+    match value.as_str() {
+        Some("one") => Some(1),
+        Some("quorum") => n.map(|n| n / 2 + 1),
+        Some("all") => n,
+        _ => value.as_u64(),
     }
-    let Some(n) = settings.get("n").and_then(Value::as_u64) else { return };
-    for (total, parts) in [("r", &["pr"][..]), ("w", &["dw", "pw", "node_confirms"])] {
-        for &name in parts.iter().chain([&total]) {
-            // Nodes report words as numbers. Unlike a number, a word also works with fewer than `n` nodes.
-            match settings.get(name).and_then(Value::as_u64) {
-                _ if changes.contains_key(total) => settings.remove(name),
-                Some(count @ 2..) if count == n => settings.insert(name.to_owned(), "all".into()),
-                Some(count @ 2..) if count == n / 2 + 1 => {
-                    settings.insert(name.to_owned(), "quorum".into())
-                }
-                _ => None,
-            };
+}
+
+/// Applies `changes` to the properties that a copy inherits, and adapts the other quorums to them.
+pub(crate) fn inherit(mut settings: BucketSettings, changes: &BucketSettings) -> BucketSettings {
+    // Nodes also report the defaults, which follow `w`.
+    for name in ["dw", "node_confirms"] {
+        if number(&settings, name) == number(&settings, "w") {
+            settings.remove(name);
         }
     }
+    if let Some(n) = number(changes, "n") {
+        scale_quorums(&mut settings, n);
+    }
+    settings.extend(changes.clone());
+    for (part, total) in [("pr", "r"), ("pw", "w"), ("dw", "w"), ("node_confirms", "w")] {
+        if let Some(max) = number(&settings, total)
+            && !changes.contains_key(part)
+            && number(&settings, part) > Some(max)
+        {
+            settings.insert(part.to_owned(), max.into());
+        }
+    }
+    settings
 }
 
 /// If `bucket` is strong, removes the properties that can't be set on it. A strong bucket with legacy objects

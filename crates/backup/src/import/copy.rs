@@ -46,8 +46,7 @@ impl BucketCopy {
             settings = properties::overrides(&source, &properties::defaults(&self.client).await?);
             properties::drop_inapplicable(&self.target, &mut settings);
         }
-        properties::inherit_quorums(&mut settings, &changes);
-        settings.extend(changes);
+        let settings = properties::inherit(settings, &changes);
         if !settings.is_empty() {
             files::retry(|| self.client.set_bucket(&self.target, &settings)).await?;
         }

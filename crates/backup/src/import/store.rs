@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use serde_json::Value;
-use stator_client::types::{Document, Update, json};
+use stator_client::types::{Document, Kind, Update, json};
 use stator_client::{
     Client, ClientError, Context, Expiry, ObjectName, Outcome, RingClient, RingOptions,
     StoredValue, human,
@@ -182,6 +182,16 @@ impl Store {
             // RFC 3339 in UTC sorts chronologically. On a tie, the last value wins.
             let newest = values.into_iter().max_by(|a, b| a.written_at.cmp(&b.written_at));
             values = newest.into_iter().collect();
+        }
+        for value in
+            values.iter_mut().filter(|value| bucket.starts_with(b"strong.") && is_typed(value))
+        {
+            // A strong key stores a counter as plain digits.
+            if value.meta.get("type").is_some_and(|kind| kind == Kind::Counter.name())
+                && value.meta.len() == 1
+            {
+                (value.content_type, value.meta) = Default::default();
+            }
         }
         // A typed value replaces all existing values, so it is written first.
         values.sort_by_key(|value| !is_typed(value));

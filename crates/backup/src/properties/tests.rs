@@ -78,3 +78,15 @@ fn scaled_quorums_still_overlap() {
         }
     }
 }
+
+#[test]
+fn copy_keeps_quorums_that_still_fit() {
+    let settings = |value: Value| value.as_object().cloned().expect("an object");
+    let source = settings(json!({"n": 2, "r": 1, "w": "all", "dw": 2, "pw": 2}));
+    for (changes, expected) in [
+        (json!({"n": 3}), json!({"n": 3, "r": 1, "w": "all", "pw": 2})),
+        (json!({"w": 1}), json!({"n": 2, "r": 1, "w": 1, "pw": 1})),
+    ] {
+        assert_eq!(inherit(source.clone(), &settings(changes)), settings(expected));
+    }
+}

@@ -34,6 +34,10 @@ pub(super) struct Entry {
     pub(super) source: Hash,
     /// The target's values that the copy has written, or was about to write.
     pub(super) written: Vec<Hash>,
+    /// Whether a write was begun, but not read back. It may have left a partial value, or none.
+    pub(super) is_pending: bool,
+    /// When the last of the copied values expires, in seconds since 1970; 0 if there are none.
+    pub(super) expires_at: u64,
 }
 
 /// The copy that a journal belongs to.
@@ -201,7 +205,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("state");
         let open = |copy, drops| Journal::open(&path, Header { copy, drops }).ok();
-        let entry = Entry { source: Hash::MAX, written: vec![2] };
+        let entry = Entry { source: Hash::MAX, written: vec![2], ..Entry::default() };
         let mut journal = open(1, [0, 0]).expect("created");
         assert!(journal.set(b"a", Some(entry.clone())).and_then(|()| journal.sync()).is_ok());
         assert!(open(1, [0, 0]).is_none(), "it is locked");

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use serde_json::Value;
 use stator_client::human::{counted, name_list};
 use stator_client::{
     BucketDocument, ChangeEvent, ChangesQuery, Client, ClientError, KeysQuery, ObjectName,
@@ -14,14 +13,14 @@ use stator_client::{
 use stator_tool::failure::Failure;
 use stator_tool::keys::format_key;
 
-use super::decision::{Decision, content_hash};
-use super::journal::{Hash, Header, Journal, hash};
+use super::decision::Decision;
+use super::journal::{Entry, Hash, Header, Journal, hash};
 use super::tokens::TokenCopy;
 use super::writer::{KeyChange, Writer};
-use crate::files;
 use crate::import::store::{Buckets, Store, StoreError, is_denied};
 use crate::import::totals::Totals;
 use crate::progress::Progress;
+use crate::{files, properties};
 
 /// The number of keys at which a batch is applied.
 const MAX_BATCH_KEYS: usize = 1024;
@@ -89,7 +88,7 @@ impl BucketCopy {
 }
 
 fn number(bucket: &BucketDocument, name: &str) -> u64 {
-    bucket.get(name).and_then(Value::as_u64).unwrap_or(0)
+    properties::number(bucket, name).unwrap_or(0)
 }
 
 pub(super) struct Session<'a, P> {
@@ -109,6 +108,8 @@ pub(super) struct Session<'a, P> {
     batch_bytes: usize,
     /// The keys that the listing of the target can skip.
     visited: HashSet<Hash>,
+    /// The keys whose last change was not applied.
+    failed: HashSet<Hash>,
     needs_listing: bool,
 }
 
@@ -159,6 +160,7 @@ impl<'a, P: Progress> Session<'a, P> {
             batch: BTreeMap::new(),
             batch_bytes: 0,
             visited: HashSet::new(),
+            failed: HashSet::new(),
             copy,
             totals,
             progress,
@@ -333,9 +335,13 @@ Err(error) => return Err(error.into()),
             tokens.max_version = versions.into_iter().fold(tokens.max_version, u64::max);
             tokens.raise_above_seen(&copy.client).await;
         }
-        for change in changes.iter().filter(|change| !change.object.values.is_empty()) {
-            let mut intent = change.entry.clone().unwrap_or_default();
-            intent.written.extend(change.object.values.iter().map(content_hash));
+        for change in &changes {
+            let has_values = !change.object.values.is_empty();
+            let Some(mut intent) = change.entry.clone().or_else(|| has_values.then(Entry::default))
+            else {
+                continue;
+            };
+            intent.add_intent(&change.object.values);
             self.journal.set(&change.key, Some(intent))?;
         }
         self.batch_bytes = 0;
@@ -348,13 +354,15 @@ Err(error) => return Err(error.into()),
             return Ok(());
         }
         let changes = self.prepare_batch().await?;
-        let Self { copy, totals, progress, writer, journal, .. } = self;
+        let Self { copy, totals, progress, writer, journal, failed, .. } = self;
         let mut results = stream::iter(changes)
             .map(async |change| (writer.apply(&change).await, change))
             .buffer_unordered(copy.jobs);
         while let Some((result, change)) = results.next().await {
             totals.read += 1;
             progress.advance(1);
+            let had_failed = failed.remove(&hash(&[&change.key]));
+            totals.failed -= u64::from(had_failed);
             let failure = match result {
                 Ok((decision, entry)) => {
                     journal.set(&change.key, entry)?;
@@ -367,8 +375,10 @@ Err(error) => return Err(error.into()),
                 Err(error) => writer.store.classify(&copy.target, error).await,
             };
             totals.add_failure(&failure);
+            failed.insert(hash(&[&change.key]));
             match failure {
                 StoreError::Fatal(failure) => return Err(failure),
+                _ if had_failed => {}
                 StoreError::Failed { reason, .. } | StoreError::Denied(reason) => {
                     progress.failed(&format_key(&change.key), &reason);
                 }
@@ -388,12 +398,12 @@ fn count(decision: Decision, change: &KeyChange, totals: &mut Totals) -> Result<
         Decision::Delete | Decision::Equal | Decision::Keep => totals.skipped += 1,
         Decision::Conflict => {
             let advice = if is_deleted {
-                "the source has none: delete it if it is stale, or keep it with --overwrite"
+                "the source has no value: delete it if it is stale, or keep it with --overwrite"
             } else {
-                "the source has a different one: make the two equal, or replace it with --overwrite"
+                "the source has a different value: make the two equal, or replace it with --overwrite"
             };
             return Err(StoreError::refused(format!(
-                "the target has a value that this copy didn't write, and {advice}"
+                "the target's state is not one that this copy wrote, and {advice}"
             )));
         }
     }

@@ -1,12 +1,14 @@
 //! Applies one key's state to the target.
 
+use std::time::SystemTime;
+
 use bytes::Bytes;
 use stator_client::{
     Client, ClientError, Conditions, Decided, ObjectName, RequestOptions, StoredObject,
     StrongBucket,
 };
 
-use super::decision::{Decision, decide, entry_for};
+use super::decision::{Decision, decide};
 use super::journal::Entry;
 use crate::files;
 use crate::import::store::{NewValues, Store};
@@ -40,12 +42,22 @@ impl Writer {
         let (name, values) =
             (ObjectName { bucket: &self.bucket, key: &change.key }, &change.object.values);
         let mut existing = self.read(name).await?;
-        let decision = decide(change.entry.as_ref(), values, &existing.values, self.overwrite);
-        if matches!(decision, Decision::Keep | Decision::Conflict) {
-            return Ok((decision, change.entry.clone()));
-        }
+        let decision = decide(
+            change.entry.as_ref(),
+            values,
+            &existing.values,
+            self.overwrite,
+            SystemTime::now(),
+        );
         let needs_fence = change.fence > 0
             && files::retry(|| self.client.tokens(name)).await?.fence < change.fence;
+        if matches!(decision, Decision::Keep | Decision::Conflict) {
+            // Raising the fence would rewrite the other writer's value.
+            return Ok((
+                if needs_fence { Decision::Conflict } else { decision },
+                change.entry.clone(),
+            ));
+        }
         if decision != Decision::Equal || needs_fence {
             if !self
                 .write(name, &change.object, &existing, needs_fence.then_some(change.fence))
@@ -58,7 +70,7 @@ impl Writer {
             }
         }
         // A deleted key keeps an entry: its delete may come again, after the application has reused the key.
-        Ok((decision, Some(entry_for(values, &existing.values))))
+        Ok((decision, Some(Entry::new(values, &existing.values))))
     }
 
     async fn read(&self, name: ObjectName<'_>) -> Result<StoredObject, ClientError> {
