@@ -127,6 +127,16 @@ impl Get {
         {
             return None;
         }
+        // Replicas strip an expired value one after another. A repair would give it back to the first, whose change
+        // would make a feed read it again, and so on.
+        if response.state.entries().is_empty()
+            && response.state.has_values()
+            && let Some(expiry) = response.state.last_expiry()
+            && expiry <= cx.now.wall
+            && expiry <= cx.view.safe_time(self.ring.partition_of(self.key.token()), cx.now)
+        {
+            return None;
+        }
         let read = ReadSummary {
             key: self.key.clone(),
             round: self.round.unwrap_or_default(),

@@ -294,3 +294,22 @@ fn bulk_delete_spares_no_old_key_after_clock_is_set_back() {
         assert_eq!(spared, [Ok(false), Ok(true)]);
     });
 }
+
+/// The owners start at different times, so that they strip in turn.
+#[test]
+fn reads_do_not_bring_back_stripped_value() {
+    run_drill(3, 1, |drill| {
+        for node in 0..3 {
+            drill.kill(&[node]);
+            drill.start(&[node]);
+            drill.advance(Duration::from_millis(3_330));
+        }
+        let key = key("redis.0", "session");
+        drill.set(0, &key, "apple", Expiry::At(drill.in_seconds(2)));
+        for read in 0..1_000 {
+            drill.get(read % 3, &key).expect("readable");
+            drill.advance(Duration::from_millis(10));
+        }
+        assert!(!is_stored(drill, &key));
+    });
+}
