@@ -40,6 +40,9 @@ const POSITION_INTERVAL: Duration = Duration::from_secs(1);
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// After this long without progress, the client should try another node.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the logs are not polled after the node has refused a scan's request. In a large cluster, the polls
+/// alone can fill a low `max_requests`.
+const OVERLOAD_PAUSE: Duration = Duration::from_secs(10);
 
 /// The keys that a reader watches.
 #[derive(Clone, Debug)]
@@ -120,6 +123,7 @@ pub struct Reader {
     ring: RingVersion,
     /// The replica count of the previous ring, while partitions move.
     previous_replicas: Option<u8>,
+    polls_paused_until: Instant,
     /// The bucket's generation. `None` before the first step of a new reader.
     generation: Option<Generation>,
     logs: Logs,
@@ -155,6 +159,7 @@ impl Reader {
             spec,
             ring,
             previous_replicas: None,
+            polls_paused_until: Instant::default(),
             generation,
             logs,
             scan,
@@ -214,7 +219,9 @@ impl Reader {
             operations.extend(self.scan.next_request(now, &self.spec, ring.partitions));
             self.gets.start_gets(&mut operations);
         }
-        self.logs.poll(now, &self.spec, &mut operations);
+        if now >= self.polls_paused_until || self.scan.is_done() {
+            self.logs.poll(now, &self.spec, &mut operations);
+        }
         Ok(operations)
     }
 
@@ -252,7 +259,12 @@ impl Reader {
             (OperationTag::Page(Source::Scan), Ok(Response::List(page))) => {
                 self.gets.add(Source::Scan, self.scan.on_page(page, &self.spec));
             }
-            (OperationTag::Page(Source::Scan), _) => self.scan.on_failure(now),
+            (OperationTag::Page(Source::Scan), response) => {
+                self.scan.on_failure(now);
+                if matches!(response, Err(RequestError::Overloaded)) {
+                    self.polls_paused_until = now.after(OVERLOAD_PAUSE);
+                }
+            }
             (OperationTag::Get(key), Ok(Response::Get(response))) => {
                 self.events.extend(self.gets.on_response(&key, Some(*response)));
             }

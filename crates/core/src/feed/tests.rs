@@ -273,3 +273,22 @@ fn position_hides_tokens_of_unwatched_keys() {
     };
     assert_eq!(next.after, Some(unwatched), "the scan itself reads nothing twice");
 }
+
+#[test]
+fn polls_make_room_for_refused_scan() {
+    let mut cluster = Cluster::new();
+    let mut reader = Reader::new(spec(""), FeedStart::Beginning, &cluster.ring, Now::default());
+    for now in (0..30).map(|second| Instant::from_micros(second * 1_000_000)) {
+        let operations = reader.step(now, &cluster.ring).expect("the reader makes progress");
+        let is_full = operations.len() > 1;
+        for (tag, operation) in operations {
+            let response = match operation {
+                Operation::Changes(request) => cluster.page(&request),
+                _ if is_full => Err(RequestError::Overloaded),
+                _ => Ok(Response::List(ListPage::default())),
+            };
+            reader.on_response(now, tag, response);
+        }
+    }
+    assert!(reader.scan.is_done());
+}
