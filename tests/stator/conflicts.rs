@@ -212,3 +212,14 @@ fn put_reports_resulting_siblings() {
     let outcome = batch(n1, r#"[{"op":"put","bucket":"reported","key":"two","text":"plum"}]"#);
     assert_eq!(outcome["versions"]["values"], 5, "{outcome}");
 }
+
+#[test]
+fn size_limit_of_siblings_grows_with_max_siblings() {
+    let (_dir, node) = Node::standalone(&[]);
+    let put = |byte| {
+        node.send(&Request::put("/v1/kv/files/big?timeout=10000", vec![byte; 7 << 20])).status
+    };
+    assert_eq!([0, 1, 2, 3, 4].map(put), [204, 204, 204, 204, 429]);
+    assert_success(&node.cli(&["bucket", "set", "files", "max_siblings=200"]));
+    assert_eq!(put(4), 204);
+}

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::header::CONTENT_TYPE;
+use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use serde::Deserialize;
 use serde_json::json;
@@ -20,7 +20,7 @@ use crate::object::{Context, NewObject, ObjectName, RequestOptions, Written, par
 use crate::outcome::Effect;
 use crate::path::{direct_path, encode};
 use crate::problem::Problem;
-use crate::transport::{Call, Client};
+use crate::transport::{Call, Client, problem};
 
 const EXPIRES: HeaderName = HeaderName::from_static("stator-expires");
 
@@ -151,13 +151,38 @@ impl Client {
             let text = line.problem.to_string();
             let problem =
                 Problem::from_response(status, &HeaderMap::new(), text.as_bytes(), Effect::Read);
-            // The collection is too large for a single response.
+            // The object is too large for a batch.
             if problem.slug == "typed-invalid" {
-                return self.get_in_pages(name).await;
+                return match self.get_in_pages(name).await {
+                    Err(ClientError::Problem(problem)) if problem.slug == "wrong-type" => {
+                        self.get_siblings(name).await
+                    }
+                    result => result,
+                };
             }
             return Err(ClientError::Problem(Box::new(problem)));
         }
         Ok(StoredObject { context: line.context, etag: line.etag, values })
+    }
+
+    /// Reads siblings of any size, since a plain get streams them.
+    async fn get_siblings(&self, name: ObjectName<'_>) -> Result<StoredObject, ClientError> {
+        #[derive(Deserialize)]
+        struct Siblings {
+            context: Option<Context>,
+            siblings: Vec<Version>,
+        }
+        let mut call = Call::get(direct_path(name.bucket, name.key));
+        call.headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
+        let response = self.fetch(call).await?;
+        let document = serde_json::from_slice(response.body())
+            .ok()
+            .filter(|_| response.status() == StatusCode::MULTIPLE_CHOICES);
+        let Siblings { context, siblings } =
+            document.ok_or_else(|| problem(&response, Effect::Read))?;
+        let values =
+            siblings.into_iter().filter_map(|version| self.stored_value(version).transpose());
+        Ok(StoredObject { context, etag: None, values: values.collect::<Result<_, _>>()? })
     }
 
     /// Reads a set or map of any size, one page at a time.

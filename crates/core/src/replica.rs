@@ -70,7 +70,7 @@ pub use rounds::{RoundRecord, Rounds, decode_entry, entry_key, may_have_collecte
 pub use scrub::ScrubProgress;
 pub use streaming::MAX_STREAM_OBJECTS;
 pub use trees::snapshot::{delete_snapshot, snapshot_rows};
-pub use write::{MintError, MintedWrite, Stamps, Write};
+pub use write::{MAX_SIBLING_BYTES, MintError, MintedWrite, Stamps, Write};
 
 pub use crate::object::StoreKey;
 

@@ -16,6 +16,7 @@ mod write_sets;
 use bytes::Bytes;
 
 use crate::encoded::EncodedState;
+use crate::feature::Feature;
 use crate::hints::HintWriter;
 use crate::identity::NodeId;
 use crate::object::context::{Context, SealedContext};
@@ -26,9 +27,10 @@ use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::message::{AckMode, AckStage, Purpose, ReplicateRefusal, ShardMessage};
 use crate::protocol::request::{NewValue, PutRequest, PutResponse, RequestError};
 use crate::quorum::{QuorumOptions, WriteQuorum};
-use crate::replica::{MintError, MintedWrite, Replica, Waiter, Write};
+use crate::replica::{MAX_SIBLING_BYTES, MintError, MintedWrite, Replica, Waiter, Write};
 use crate::ring::Ring;
 use crate::ring::transfer::Epoch;
+use crate::ring::view::View;
 use crate::step::{Event, StepContext};
 use crate::token::Partition;
 use crate::version::Dot;
@@ -390,6 +392,7 @@ fn mint(
         precedence: request.precedence,
         rule: properties.fixed.conflicts,
         max_siblings: properties.mutable.max_siblings,
+        max_sibling_bytes: max_sibling_bytes(properties.mutable.max_siblings, cx.view),
     };
     let (wall, waiter) = (cx.now.wall, Waiter::Coordinator(info.id));
     let minted = match plan.minter.hint_owner {
@@ -401,6 +404,16 @@ fn mint(
         }
     };
     minted.map_err(|error| to_request_error(error, round))
+}
+
+/// Grows with `max_siblings`, so that an operator can restore an object that merges have made larger.
+fn max_sibling_bytes(max_siblings: u32, view: &View) -> usize {
+    let factor = (max_siblings as usize / 100).clamp(1, 16);
+    if factor > 1 && view.all_support(Feature::CurrentFormat) {
+        factor * MAX_SIBLING_BYTES
+    } else {
+        MAX_SIBLING_BYTES
+    }
 }
 
 fn to_request_error(error: MintError, round: CollectRound) -> RequestError {

@@ -9,6 +9,7 @@ use crate::object::{ConflictRule, Content, Metadata, Value};
 use crate::protocol::message::RequestId;
 use crate::protocol::request::Precedence;
 use crate::protocol::store::Keyspace;
+use crate::replica::MAX_SIBLING_BYTES;
 use crate::replica::{MintError, MintedWrite, Stamps, Write};
 
 const ALICE: NodeId = NodeId::new(1);
@@ -93,6 +94,7 @@ impl Fallback {
             rule: ConflictRule::Siblings,
             max_siblings: 3,
             is_read_stale: false,
+            max_sibling_bytes: MAX_SIBLING_BYTES,
             undisputed_time: None,
         };
         let Self { hints, commits, disk, out, stamps, .. } = self;

@@ -43,6 +43,7 @@ pub(super) fn write<'a>(
         rule,
         max_siblings,
         is_read_stale: false,
+        max_sibling_bytes: MAX_SIBLING_BYTES,
         undisputed_time: None,
     }
 }

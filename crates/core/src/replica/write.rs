@@ -17,9 +17,9 @@ use crate::token::Partition;
 use crate::types::{Change, Document, Head, Minter, TypeError};
 use crate::version::Dot;
 
-/// The object size above which new siblings are refused. Nodes exchange whole objects, which grow further
+/// The default object size above which new siblings are refused. Nodes exchange whole objects, which grow further
 /// when separated replicas merge.
-const MAX_SIBLING_BYTES: usize = 32 << 20;
+pub const MAX_SIBLING_BYTES: usize = 32 << 20;
 
 /// A write that is to be minted.
 #[derive(Debug)]
@@ -39,6 +39,7 @@ pub struct Write<'a> {
     pub rule: ConflictRule,
     /// The bucket's limit on the number of siblings.
     pub max_siblings: u32,
+    pub max_sibling_bytes: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -98,7 +99,7 @@ impl Stamps {
 
 impl Write<'_> {
     /// Refuses a put that would raise the number of siblings above `max_siblings`, or their size above
-    /// [`MAX_SIBLING_BYTES`], but never one that resolves siblings (rule 2, minted once).
+    /// `max_sibling_bytes`, but never one that resolves siblings (rule 2, minted once).
     pub(crate) fn check_siblings(&self, current: &ObjectState) -> Result<(), MintError> {
         if self.rule == ConflictRule::LastWriteWins || matches!(self.value, NewValue::Typed(_)) {
             return Ok(());
@@ -109,7 +110,7 @@ impl Write<'_> {
         let bytes = survivors.map(|s| s.content.bytes()).sum::<usize>() + self.value.bytes();
         let max = match self.max_siblings as usize {
             max if after > max => max,
-            _ if after > 1 && bytes > MAX_SIBLING_BYTES => after - 1,
+            _ if after > 1 && bytes > self.max_sibling_bytes => after - 1,
             _ => return Ok(()),
         };
         if after <= before {

@@ -27,6 +27,7 @@ impl LwwReplica {
             rule: ConflictRule::LastWriteWins,
             max_siblings: 100,
             is_read_stale: false,
+            max_sibling_bytes: MAX_SIBLING_BYTES,
             undisputed_time: None,
         };
         self.counter += 1;
