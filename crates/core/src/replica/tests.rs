@@ -6,12 +6,13 @@ use proptest::prelude::*;
 use super::*;
 pub(super) use crate::driver::Disk;
 use crate::object::context::Context;
-use crate::object::{BucketName, ConflictRule, Content, Metadata, Value};
+use crate::object::{BucketName, ConflictRule, Content, Generation, Metadata, StrongState, Value};
 use crate::protocol::effect::Effect;
 use crate::protocol::message::RequestId;
 use crate::protocol::observe::Observation;
 use crate::protocol::request::{ListPage, ListRequest, Precedence};
 use crate::quorum::QuorumOptions;
+use crate::strong::{EncodedStrong, LocalState};
 use crate::time::{Deadline, Instant, Stamp, WallTime};
 use crate::token::PartitionCount;
 
@@ -427,4 +428,21 @@ fn repeated_damage_retires_actor_id_again() {
     assert!(replica.heal(&key, None, WAITER, &disk, &mut out).is_err());
     assert_eq!(healable(&mut replica, after_timeout), std::slice::from_ref(&key));
     replica.heal(&key, None, WAITER, &disk, &mut out).expect("healed");
+}
+
+#[test]
+fn unsynced_accept_of_dropped_bucket_is_not_acknowledged() {
+    let (mut replica, disk, mut out) = (replica(1), Disk::default(), Effects::new());
+    let keys = ["strong.dropped", "strong.kept"].map(|bucket| object(bucket, b"lock"));
+    let state = EncodedStrong::from_state(&StrongState::default());
+    let tickets = keys.each_ref().map(|key| {
+        let ticket = replica
+            .write_strong(key, &state, LocalState::default(), &disk, &mut out)
+            .expect("written");
+        replica.commits.wait(ticket, WAITER);
+        ticket
+    });
+    let generations = [(keys[0].bucket().clone(), Generation(1))].into();
+    replica.set_lifecycles(&Arc::new(Lifecycles { generations, ..Lifecycles::default() }));
+    assert_eq!(tickets.map(|ticket| replica.on_synced(ticket).len()), [0, 1]);
 }
