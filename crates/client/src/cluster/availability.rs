@@ -7,7 +7,7 @@ use crate::error::ClientError;
 use crate::human::name_list;
 use crate::transport::{Call, Client};
 
-/// The requests that fail. The first three counts are numbers of partitions.
+/// The requests that fail. The first four counts are numbers of partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Availability))]
 #[non_exhaustive]
@@ -18,6 +18,8 @@ pub struct AvailabilityDocument {
     pub unwritable: u32,
     /// Where strong keys can be neither read nor written.
     pub without_majority: u32,
+    /// Those, and where too many owners are so low on disk space that new strong values may fail.
+    pub strong_unwritable: u32,
     /// The number of partitions of the ring.
     pub partitions: u32,
     /// Up to ten buckets that fail in more partitions, because of their `n` or their quorums.
@@ -46,6 +48,12 @@ impl AvailabilityDocument {
             others.push(format!(
                 "strong keys in {}, which need a majority of their owners",
                 share(self.without_majority)
+            ));
+        }
+        if self.strong_unwritable > self.without_majority {
+            others.push(format!(
+                "new values of strong keys in up to {}",
+                share(self.strong_unwritable)
             ));
         }
         if !self.buckets.is_empty() {

@@ -27,7 +27,7 @@ impl Availability<'_> {
     pub fn can_read(&self, bucket: &BucketName, partition: Partition) -> bool {
         let Some(placement) = self.placement(partition) else { return false };
         if bucket.is_strong() {
-            return self.has_majority(&placement, partition);
+            return self.has_majority(&placement, partition, |_| true);
         }
         ReadPlan::new(self.view, &placement, bucket, partition, &QuorumOptions::default())
             .is_ok_and(|plan| {
@@ -47,17 +47,25 @@ impl Availability<'_> {
         let Some(placement) = self.placement(partition) else { return false };
         let accepts = |node| self.is_up(node) && !self.full.contains(&node);
         if bucket.is_strong() {
-            return self.has_majority(&placement, partition);
+            return self.has_majority(&placement, partition, accepts);
         }
         has_write_quorum(&placement, partition, &self.view.bucket(bucket), accepts)
     }
 
-    fn has_majority(&self, placement: &Placement<'_>, partition: Partition) -> bool {
+    fn has_majority(
+        &self,
+        placement: &Placement<'_>,
+        partition: Partition,
+        accepts: impl Fn(NodeId) -> bool,
+    ) -> bool {
         let mut sets = placement
             .rings()
             .flat_map(|ring| self.view.voters_among(&ring.table[partition.index()]));
         sets.all(|voters| {
-            2 * voters.iter().filter(|&&node| self.responds(node, placement, partition)).count()
+            2 * voters
+                .iter()
+                .filter(|&&node| accepts(node) && self.responds(node, placement, partition))
+                .count()
                 > voters.len()
         })
     }

@@ -67,7 +67,8 @@ pub(in crate::http) fn document<'a>(
     let mut document = AvailabilityDocument::default();
     document.partitions = ring.partitions.get();
     (document.unreadable, document.unwritable) = failures(&unused_bucket(".stator-status"));
-    document.without_majority = failures(&unused_bucket("strong..stator-status")).0;
+    (document.without_majority, document.strong_unwritable) =
+        failures(&unused_bucket("strong..stator-status"));
     document.buckets = failing_buckets(view, |bucket| {
         let (unreadable, unwritable) = failures(bucket);
         unreadable > document.unreadable || unwritable > document.unwritable
