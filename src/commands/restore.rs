@@ -9,7 +9,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use stator_backup::restore::{
     Action, BackupKeys, Restore, Selector, Totals, check_buckets, check_listable, delete_newer,
-    describe_buckets, prepare, restore_objects, strong_replacements,
+    describe_buckets, first_gap, prepare, restore_objects, strong_replacements,
 };
 use stator_backup::{Backup, Target};
 use stator_client::human::counted;
@@ -140,7 +140,7 @@ fn check_options(
     into: Option<&Bytes>,
     delete: bool,
 ) -> Result<(), Failure> {
-    if let (true, Some(gap)) = (delete, backup.gaps.first()) {
+    if let (true, Some(gap)) = (delete, first_gap(backup, parts)) {
         return Err(Failure::usage(format!(
             "--delete needs a complete backup, but in that of {}, {gap}",
             backup.started_at()

@@ -146,6 +146,15 @@ pub fn check_buckets(backup: &Backup, selectors: &[Selector]) -> Result<(), Fail
     )))
 }
 
+/// The backup's first gap that may affect the selected objects.
+pub fn first_gap<'a>(backup: &'a Backup, selectors: &[Selector]) -> Option<&'a String> {
+    // The gaps of dropped buckets come last.
+    let (general, drops) =
+        backup.gaps.split_at(backup.gaps.len().saturating_sub(backup.missing_buckets.len()));
+    let is_selected = |bucket: &Bytes| !selected_prefixes(selectors, bucket).is_empty();
+    general.first().or_else(|| drops.get(backup.missing_buckets.iter().position(is_selected)?))
+}
+
 /// Lists a backup's buckets for use in a message.
 pub fn describe_buckets(backup: &Backup) -> String {
     let name = |text: &String| {

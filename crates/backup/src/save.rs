@@ -187,10 +187,15 @@ async fn copy_cluster(
             settings.weak_buckets.join(", ")
         ));
     }
-    let dropped = settings
-        .drops
-        .iter()
-        .filter(|drops| drops_at_start.get(&drops.bucket) != Some(&drops.count));
+    let dropped = settings.drops.iter().filter(|drops| {
+        // `make-strong` drops its database's old bucket, but only after finding it empty.
+        let is_converted = settings
+            .strong_databases
+            .iter()
+            .flatten()
+            .any(|number| drops.bucket == format!("redis.{number}"));
+        drops.count > drops_at_start.get(&drops.bucket).unwrap_or(&0) + u64::from(is_converted)
+    });
     backup.missing_buckets = dropped.map(|drops| drops.bucket.clone()).collect();
     backup.gaps.extend(backup.missing_buckets.iter().map(|bucket| {
         format!("{} was dropped during the backup, so its objects are missing", format_key(bucket))
