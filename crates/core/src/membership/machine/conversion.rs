@@ -17,7 +17,7 @@ use super::Membership;
 use crate::feature::Feature;
 use crate::identity::NodeId;
 use crate::lifecycle::{Conversion, ConversionFact, Converting, Databases};
-use crate::membership::admin::{AdminError, AdminId, AdminResponse};
+use crate::membership::admin::{AdminError, AdminId, AdminRequest, AdminResponse};
 use crate::membership::facts::Facts;
 use crate::object::{BucketName, Generation};
 use crate::ring::RingVersion;
@@ -207,6 +207,10 @@ impl Membership {
                 AdminResponse::MadeStrong,
                 deadline,
             );
+        }
+        // With time left, another node's ring has aborted this conversion, for example to decide its own.
+        if matches!(error, AdminError::Unconfirmed { .. }) && deadline.remaining(now) > VOTE_TIME {
+            return self.on_admin_request(id, AdminRequest::MakeStrong(database), deadline);
         }
         self.reply(
             id,

@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use stator_core::membership::admin::AdminRequest;
 use stator_db::{Expiry, Mutation};
@@ -82,4 +83,16 @@ fn minority_waits_for_decision() {
             assert_eq!(outcome(drill), !is_written);
         });
     }
+}
+
+#[test]
+fn overlapping_conversions_all_succeed() {
+    run_drill(5, 8, |drill| {
+        for node in 0..5 {
+            drill.world.send_admin_request(node.into(), AdminRequest::MakeStrong(node));
+            drill.advance(Duration::from_millis(30));
+        }
+        drill.wait(10);
+        assert_eq!(drill.world.view_of(0).expect("a view").lifecycles.strong_databases.0, 0b11111);
+    });
 }
