@@ -39,7 +39,7 @@ impl MachineFault {
                 "Expired data is freed late, since the clock of {node} is slow or not yet measured: start or upgrade {node}, or check NTP"
             ),
             Self::MovePaused { node } => format!(
-                "The move to {node} is paused, since its disk is nearly full: free some space, or run `stator cluster cancel`"
+                "The move to {node} is paused, since its disk is nearly full: free some space, or run `stator cluster cancel`. If the disk is completely full, the cancellation waits too: then stop {node} and declare it dead"
             ),
             Self::DiskStalled { node } => {
                 format!(
