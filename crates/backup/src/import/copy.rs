@@ -5,6 +5,7 @@
 
 mod decision;
 mod journal;
+mod repairs;
 mod session;
 mod tokens;
 mod writer;

@@ -65,6 +65,11 @@ impl Entry {
         }
     }
 
+    /// Whether the copy has written a value that has not expired.
+    pub(super) fn is_live(&self, now: SystemTime) -> bool {
+        self.expires_at > unix_seconds(now)
+    }
+
     /// Records that `values` are about to be written.
     pub(super) fn add_intent(&mut self, values: &[StoredValue]) {
         self.written.extend(values.iter().map(content_hash));
@@ -116,8 +121,7 @@ pub(super) fn decide(
             _ => Decision::Conflict,
         };
     }
-    let is_deleted =
-        target.is_empty() && settled.is_some_and(|entry| entry.expires_at > unix_seconds(now));
+    let is_deleted = target.is_empty() && settled.is_some_and(|entry| entry.is_live(now));
     let is_unfinished =
         || entry.is_some_and(|entry| entry.is_pending) && is_part_of(source, target);
     let is_equal = contents(source) == contents(target);

@@ -1,7 +1,7 @@
 //! A copy's memory: its position in the source's feed, and the versions that it has written to the target.
 //!
 //! The file has one JSON record per line, and the last record of a key counts. It holds only hashes of keys and
-//! values. Losing it, or its tail, is safe: the copy then treats its own versions as another writer's.
+//! values. Losing it, or its tail, destroys nothing: the copy then treats its own versions as another writer's.
 
 use std::collections::HashMap;
 use std::fs::{self, File, TryLockError};

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -15,6 +16,7 @@ use stator_tool::keys::format_key;
 
 use super::decision::Decision;
 use super::journal::{Entry, Hash, Header, Journal, hash};
+use super::repairs;
 use super::tokens::TokenCopy;
 use super::writer::{KeyChange, Writer};
 use crate::import::store::{Buckets, Store, StoreError, is_denied};
@@ -169,9 +171,16 @@ impl<'a, P: Progress> Session<'a, P> {
         })
     }
 
-    /// Applies all changes so far. The inner error says that unreachable members may have more. A thorough pass
-    /// also carries over the tokens of deleted strong keys, which the feed omits.
+    /// Applies all changes so far. The inner error says that some may be out of reach. A thorough pass
+    /// also waits for repairs, and carries over the tokens of deleted strong keys, which the feed omits.
     pub(super) async fn pass(&mut self, is_thorough: bool) -> Result<Result<(), Failure>, Failure> {
+        if is_thorough {
+            // Read first, so that the nodes log the repairs.
+            self.read_feed().await?;
+            if let Err(pending) = repairs::wait(&self.copy.client, self.progress).await {
+                return Ok(Err(pending));
+            }
+        }
         let unreachable = self.read_feed().await?;
         if unreachable.len() as u64 >= self.write_quorum {
             let message = format!(
@@ -369,6 +378,15 @@ Err(error) => return Err(error.into()),
                     journal.checkpoint.has_earlier_copy |= change.entry.is_none()
                         && !change.object.values.is_empty()
                         && decision != Decision::Replace;
+                    if decision == Decision::Keep
+                        && change.object.values.is_empty()
+                        && change
+                            .entry
+                            .as_ref()
+                            .is_some_and(|entry| entry.is_live(SystemTime::now()))
+                    {
+                        progress.warn(&format!("{} was deleted from the source, but stays in the target, where it has changed", format_key(&change.key)));
+                    }
                     let Err(conflict) = count(decision, &change, totals) else { continue };
                     conflict
                 }
