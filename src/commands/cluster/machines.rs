@@ -15,6 +15,7 @@ pub(super) enum MachineFault {
     DiskStalled { node: String },
     LaggingClock { node: String },
     MovePaused { node: String },
+    ChangeNeedsSpace { node: String },
 }
 
 impl MachineFault {
@@ -39,7 +40,10 @@ impl MachineFault {
                 "Expired data is freed late, since the clock of {node} is slow or not yet measured: start or upgrade {node}, or check NTP"
             ),
             Self::MovePaused { node } => format!(
-                "The move to {node} is paused, since its disk is nearly full: free some space, or run `stator cluster cancel`. If the disk is completely full, the cancellation waits too: then stop {node} and declare it dead"
+                "The move to {node} is paused, since its disk is nearly full: free some space, or run `stator cluster cancel`"
+            ),
+            Self::ChangeNeedsSpace { node } => format!(
+                "The change waits for {node}, which needs space for the writes that it has missed: if there is no progress, free some, or move its data directory to a larger disk"
             ),
             Self::DiskStalled { node } => {
                 format!(
@@ -57,18 +61,20 @@ fn faults_in(reports: &[&NodeReport]) -> Vec<MachineFault> {
     reports.iter().copied().flat_map(MachineFault::from_report).chain(lagging).collect()
 }
 
-pub(super) fn faults(reports: &Survey<NodeReport>) -> Vec<MachineFault> {
+pub(super) fn faults(reports: &Survey<NodeReport>, is_cancelled: bool) -> Vec<MachineFault> {
     let mut faults = faults_in(&reports.responses().collect::<Vec<_>>());
     if let Some(change) = &reports.cluster.transition {
         let low = reports
             .responses()
             .filter(|report| report.disk.is_some_and(|disk| disk.bytes_for_moves() == 0));
-        let paused = low.filter(|report| {
-            report.node.not_counting > 0 && change.waits_for.contains(&report.node.name)
-        });
-        faults.extend(
-            paused.map(|report| MachineFault::MovePaused { node: report.node.name.clone() }),
-        );
+        for report in low.filter(|report| change.waits_for.contains(&report.node.name)) {
+            let node = report.node.name.clone();
+            if report.node.not_counting > 0 && !is_cancelled {
+                faults.push(MachineFault::MovePaused { node });
+            } else if report.node.disk_reserved {
+                faults.push(MachineFault::ChangeNeedsSpace { node });
+            }
+        }
     }
     faults
 }

@@ -47,7 +47,9 @@ pub(super) async fn run(StatusArgs { watch, all, connection }: StatusArgs) -> Co
         );
         // Without the node's prediction, the health is estimated from the reports.
         let (survey, availability) = (survey?, availability.unwrap_or_default());
-        let (faults, inventory) = (machines::faults(&survey), Inventory::new(&survey));
+        let cancelled_version = client.cancelled_version().await.unwrap_or_default();
+        let faults = machines::faults(&survey, cancelled_version.is_some());
+        let inventory = Inventory::new(&survey);
         let survey: Survey = survey.into();
         let departing = if connection.json {
             None
@@ -74,7 +76,7 @@ pub(super) async fn run(StatusArgs { watch, all, connection }: StatusArgs) -> Co
             let layout =
                 if all || !is_large(survey.nodes.len()) { Layout::Nodes } else { Layout::Zones };
             print_members(survey, layout, &inventory, &legacy)?;
-            if let Ok(Some(version)) = client.cancelled_version().await {
+            if let Some(version) = cancelled_version {
                 output::line(&format!("{}; {CANCELLED_ADVICE}", cancelled(version)))?;
             }
         }

@@ -86,12 +86,12 @@ impl AvailabilityDocument {
             (
                 self.needs_rebalance,
                 "a cancelled change has left partitions with too few owners",
-                "Run `stator cluster rebalance`, and commit",
+                "Once the ring is settled, run `stator cluster rebalance`, and commit",
             ),
             (
                 !self.closed_databases.is_empty(),
                 "a `make-strong` is not decided yet",
-                "The database opens within 20 s once a majority of the members is up",
+                "The database opens within 20 s once a majority of the members is up. If a node of an older release began it, start or remove that node",
             ),
         ];
         problems

@@ -158,8 +158,13 @@ enum Progress {
     LeftToPeer,
 }
 
-/// Whether a new owner must stop pulling a partition, because its disk is low or the change is cancelled.
+/// Whether this node must stop pulling a partition, because its disk is low or the change is cancelled.
+///
+/// It still compares roots and hands partitions over, since a ring change may be its only way to gain space.
 fn is_pull_paused(partition: Partition, cx: &StepContext<'_>) -> bool {
+    if cx.disk == DiskLevel::Critical {
+        return true;
+    }
     cx.view.transition.as_ref().is_some_and(|change| {
         if change.to().cancellation.is_some() {
             return change.is_leaving(cx.view.me, partition);

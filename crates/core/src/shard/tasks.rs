@@ -17,7 +17,7 @@ use crate::feature::Feature;
 use crate::identity::{BootNumber, NodeId};
 use crate::object::ObjectKey;
 use crate::peers::{MAX_SCALE, Peers};
-use crate::protocol::effect::{DiskLevel, Effect, Effects, Ticket};
+use crate::protocol::effect::{Effect, Effects, Ticket};
 use crate::protocol::message::{
     Completeness, ExchangeRequest, ExchangeResponse, RequestId, ShardMessage,
 };
@@ -249,12 +249,8 @@ impl Tasks {
         let retry_delay =
             if self.transfers.is_moving() { MOVING_RETRY_DELAY } else { BUSY_RETRY_DELAY };
         // Allow more exchanges during a move, since they are mostly small and I/O-bound.
-        let max_exchanges = match cx.disk {
-            // Pulling more data would fill the disk.
-            DiskLevel::Critical => 0,
-            _ if self.transfers.is_moving() => 2 * MAX_EXCHANGES,
-            _ => MAX_EXCHANGES,
-        };
+        let max_exchanges =
+            if self.transfers.is_moving() { 2 * MAX_EXCHANGES } else { MAX_EXCHANGES };
         // An exchange with a distant peer mostly waits on the network, so it counts less towards the limit.
         let weight = |peers: &Peers, peer| MAX_SCALE / peers.scale(peer);
         let mut running: usize =

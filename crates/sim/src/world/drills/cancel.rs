@@ -261,3 +261,50 @@ fn move_to_low_disk_pauses_until_it_is_freed_or_cancelled() {
         });
     }
 }
+
+/// Fills a node's disk, and then writes keys that it can't store.
+fn overfill(drill: &mut Drill, full: usize) -> Vec<ObjectKey> {
+    drill.world.broadcast_to_shards(full, &Input::Disk(DiskLevel::Critical));
+    let keys = (40..80).map(|number| key(["strict", "strong.a"][number % 2], number.to_string()));
+    keys.inspect(|key| drill.set((full + 1) % 3, key, "apple", Expiry::Never)).collect()
+}
+
+#[test]
+fn node_with_full_disk_can_be_replaced() {
+    run_drill(3, 8, |drill| {
+        let keys = [fill(drill), overfill(drill, 2)].concat();
+        start_replacing(drill, 2);
+        drill.wait(60);
+        assert_settled_with(drill, &keys);
+    });
+}
+
+#[test]
+fn join_relieves_full_disk() {
+    run_drill(3, 8, |drill| {
+        // The joiner is in the zone of node 0, and takes only its partitions.
+        let (stored, missed) = (fill(drill), overfill(drill, 0));
+        drill.start(&[3]);
+        drill.wait(10);
+        commit_rebalance(drill, 0);
+        assert!(!stored.iter().all(|key| drill.stores(0, key)), "it handed nothing over");
+        let mut plain = missed.iter().step_by(2);
+        assert!(!plain.any(|key| drill.stores(0, key)), "it pulled");
+        drill.world.broadcast_to_shards(0, &Input::Disk(DiskLevel::Enough));
+        drill.wait(60);
+        assert_settled_with(drill, &[stored, missed].concat());
+    });
+}
+
+#[test]
+fn move_to_full_disk_can_be_cancelled() {
+    run_drill(3, 8, |drill| {
+        let stored = fill(drill);
+        let new = start_replacing(drill, 1);
+        let keys = [stored, overfill(drill, new)].concat();
+        drill.world.cancel_change(0);
+        drill.wait(60);
+        assert!(drill.world.layout.ring.cancellation.is_some());
+        assert_settled_with(drill, &keys);
+    });
+}
