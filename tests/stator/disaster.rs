@@ -145,6 +145,20 @@ fn objects_are_protected_while_restore_runs() {
 }
 
 #[test]
+fn first_users_are_not_restored_while_member_is_down() {
+    let (dir, lost) = start(&[]);
+    ok(&lost, "put carts mia apple");
+    ok(&lost, "user add ann --token");
+    let (target, mut cluster) = (back_up(&dir, &lost), Cluster::three());
+    cluster.nodes[2].kill();
+    cluster.wait_down(0, "n3");
+    let output = cluster.nodes[0].cli(&["restore", &target]);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(stderr(&output).contains("n3 is down"), "{}", stderr(&output));
+    assert_eq!(cluster.nodes[0].send(&Request::get("/v1/kv/carts/mia")).status, 404);
+}
+
+#[test]
 fn restore_neither_revives_nor_resets_users() {
     let ((dir, source), (_dir, live)) = (start(&[]), start(&[]));
     ok(&live, "user add bob --token");

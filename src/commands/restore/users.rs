@@ -39,6 +39,7 @@ impl Users {
         if self.current.is_enforced() || !self.merged.is_enforced() {
             return Ok(None);
         }
+        require_all_members(client).await?;
         let grant = vec!["all:*".to_owned(), "cluster".to_owned()];
         let user = UserChanges { grant, token: true, ..UserChanges::default() };
         let token = client.add_user(TEMPORARY_USER, &user).await?.token.unwrap_or_default();
@@ -92,6 +93,19 @@ impl Users {
                 name_list(changed)
             )
         })
+    }
+}
+
+/// A node that misses the first users would serve anybody for a moment when it returns.
+async fn require_all_members(client: &Client) -> Result<(), Failure> {
+    let members = client.cluster().await?.members;
+    match members.iter().find(|member| member.is_down()) {
+        None => Ok(()),
+        Some(member) => Err(Failure::new(format!(
+            "{} is down and can't get the backup's users, so nothing was restored",
+            member.name
+        ))
+        .with_advice("start it or remove it, and repeat the restore")),
     }
 }
 
