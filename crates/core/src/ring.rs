@@ -207,9 +207,13 @@ impl Ring {
         lowest.min(self.current_replicas())
     }
 
-    /// The replica count, or the fewest owners that this ring's cancellation has left to a partition.
+    /// The replica count, or the fewest owners that a cancellation has left to a partition.
     pub fn current_replicas(&self) -> u8 {
-        let lists = self.cancellation.iter().flat_map(|_| &self.table);
+        // A ring that decides a conversion keeps the short lists, but not the cancellation.
+        let lists = self
+            .table
+            .iter()
+            .filter(|owners| self.cancellation.is_some() || owners.len() < self.target_replicas());
         lists.map(|owners| owners.len() as u8).fold(self.replicas, u8::min)
     }
 

@@ -27,3 +27,12 @@ pub(crate) fn single_partition_ring(members: u64, replicas: u8) -> Ring {
     ring.table = vec![ids.into_iter().take(usize::from(replicas)).collect()];
     ring
 }
+
+#[test]
+fn conversion_keeps_replica_count_of_cancelled_raise() {
+    let mut ring = single_partition_ring(3, 3);
+    assert_eq!(ring.current_replicas(), 3);
+    ring.table[0].truncate(1);
+    ring.cancellation = Some(super::Cancellation::default());
+    assert_eq!(ring.deciding(ring.converted).current_replicas(), 1);
+}
