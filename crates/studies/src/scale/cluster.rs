@@ -68,15 +68,12 @@ impl Cluster {
         let facts = facts(&ids, partitions);
         let machine = |index: usize| {
             let random = rng.child(&format!("machine {index}")).into_random();
-            // Leave out the node's own fact. At startup it publishes one that matches what its peers already
-            // have.
-            let mut peer_facts = facts.clone();
-            peer_facts.nodes.remove(&ids[index]);
-            let restored = RestoredState {
-                cluster: Some(CLUSTER),
-                facts: peer_facts,
-                ..RestoredState::default()
-            };
+            // The node's own fact is from its last boot. At startup it publishes one that matches what its peers
+            // already have.
+            let mut facts = facts.clone();
+            facts.nodes.entry(ids[index]).and_modify(|fact| fact.version.boot = BootNumber(0));
+            let restored =
+                RestoredState { cluster: Some(CLUSTER), facts, ..RestoredState::default() };
             Machine {
                 membership: Membership::new(config(ids[index], index), restored, random),
                 timer: None,

@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use super::Membership;
-use crate::feature::DataFormat;
 use crate::lifecycle::ConversionFact;
 use crate::membership::effect::MembershipEffect;
 use crate::membership::facts::{FactVersion, Facts, FactsDigest, NodeFact};
@@ -66,7 +65,7 @@ impl Membership {
             .last_fact
             .replace(fact.clone())
             .map(|last_fact| (last_fact.conversion, last_fact.format));
-        if previous.unwrap_or((ConversionFact::default(), DataFormat::FIRST))
+        if previous.unwrap_or((ConversionFact::default(), fact.format))
             != (fact.conversion, fact.format)
         {
             // Operators wait for both, so don't leave them to gossip.
