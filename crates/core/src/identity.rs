@@ -1,4 +1,4 @@
-//! Identifiers of nodes, clusters, boots, and the actors that mint versions.
+//! Identifiers of nodes, clusters, rings, boots, and the actors that mint versions.
 //!
 //! All ids are random, to rule out accidental reuse. Names and addresses are only labels (rule 19, lost
 //! data).
@@ -71,3 +71,16 @@ pub struct BootNumber(pub u64);
 /// whose boot numbers may be equal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BootNonce(pub u64);
+
+/// The version of a ring. In version 1 the founder is the only member.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct RingVersion(pub u64);
+
+impl RingVersion {
+    /// Represents no ring, for a node that doesn't know one or a request that doesn't require one.
+    pub const NONE: Self = Self(0);
+
+    pub const fn next(self) -> Self {
+        Self(self.0 + 1)
+    }
+}

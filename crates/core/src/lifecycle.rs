@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::identity::RingVersion;
 use crate::object::{BucketName, Generation, ObjectKey};
-use crate::ring::RingVersion;
 
 /// The generation of each bucket that was ever dropped.
 pub type Generations = BTreeMap<BucketName, Generation>;

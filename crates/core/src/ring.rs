@@ -38,22 +38,10 @@ pub use staged::{StageSlot, StagedChange, WHOLE_RING};
 pub use tolerance::{Copies, Tolerance, tolerance};
 pub use walk::Walks;
 
+pub use crate::identity::RingVersion;
 use crate::identity::{ClusterId, NodeId};
 use crate::lifecycle::Databases;
 use crate::token::{Partition, PartitionCount, Token};
-
-/// The version of a ring. In version 1 the founder is the only member.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RingVersion(pub u64);
-
-impl RingVersion {
-    /// Represents no ring, for a node that doesn't know one or a request that doesn't require one.
-    pub const NONE: Self = Self(0);
-
-    pub const fn next(self) -> Self {
-        Self(self.0 + 1)
-    }
-}
 
 /// A member's relative capacity. Each member's share of the ring is proportional to its weight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
