@@ -52,6 +52,7 @@ impl Cluster {
         let mut ring =
             Ring::bootstrap(ClusterId::new(1), partitions, 3, NodeId::new(1), member.clone());
         ring.members.extend((2..=5).map(|node| (NodeId::new(node), member.clone())));
+        ring.table.fill([1, 2, 3].map(NodeId::new).into());
         let (logs, gaps, down) = Default::default();
         let mut cluster = Self { ring, logs, version: 0, gaps, down, start: FeedStart::Now };
         assert_eq!(cluster.read(), Ok(vec![]));

@@ -78,7 +78,7 @@ async fn node_reports_hints_and_replica_status() {
     assert_eq!(fields.remove("clock_offset_ms"), Some(json!(0)));
     assert_eq!(fields.remove("lagging_clocks"), Some(json!([])));
     assert_eq!((&counters["exchanges"], &counters["read_repairs"]), (&json!(7), &json!(2)));
-    let expected = json!({
+    let mut expected = json!({
         "name": "n1", "id": "00000000000000a1", "removed": false, "ring_version": 1, "ring_partitions": 4,
         "version": env!("CARGO_PKG_VERSION"), "uptime_seconds": 0, "disk_bytes": 0,
         "approximate_objects": 0, "shards": 2, "silent_shards": 1,
@@ -101,6 +101,8 @@ async fn node_reports_hints_and_replica_status() {
               "longest_vector": 0, "in_sync": ["n2"], "wanted": 2, "compared_ms": 0 },
         ],
     });
+    expected["data_format"] = json!(1);
+    expected["last_backup_unix_ms"] = json!(null);
     assert_eq!(document, expected);
 }
 

@@ -90,7 +90,7 @@ mod tests {
     fn only_repairs_of_running_members_are_awaited() {
         let n3: MemberDocument =
             from_value(json!({"name": "n3", "id": "3", "state": "down"})).expect("a member");
-        let hints = json!({"name": "n1", "id": "1", "hints": [{"owner": "n3", "id": "3", "objects": 1, "bytes": 1}]});
+        let hints = json!({"name": "n1", "id": "1", "hints": [{"for": "n3", "id": "3", "objects": 1, "bytes": 1}]});
         let behind = json!({"name": "n1", "id": "1", "under_replicated": [{"partition": 0, "in_sync": ["n1", "n2"], "wanted": 3}]});
         for node in [hints, behind].map(|node: Value| from_value(node).expect("a report")) {
             assert_eq!((is_repaired(&node, &[]), is_repaired(&node, &[&n3])), (false, true));
