@@ -1,7 +1,7 @@
 //! Identifiers of nodes, clusters, rings, boots, and the actors that mint versions.
 //!
-//! All ids are random, to rule out accidental reuse. Names and addresses are only labels (rule 19, lost
-//! data).
+//! Ring versions and boot numbers count up. All other ids are random, to rule out accidental reuse. Names and
+//! addresses are only labels (rule 19, lost data).
 
 use std::fmt;
 use std::num::ParseIntError;

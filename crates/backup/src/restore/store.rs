@@ -62,7 +62,11 @@ impl From<ClientError> for RestoreError {
             ClientError::Problem(problem) if matches!(problem.status, 401 | 403) => {
                 Self::Fatal(error)
             }
-ClientError::Problem(problem) if problem.slug == "too-many-siblings" => Self::Failed("its siblings exceed the bucket's limits: run `stator bucket set BUCKET max_siblings=1600`, restore again without --delete, and set it back".to_owned()),
+            ClientError::Problem(problem) if problem.slug == "too-many-siblings" => Self::Failed(
+                "its siblings exceed the bucket's limits: run `stator bucket set BUCKET \
+                 max_siblings=1600`, restore again without --delete, and set it back"
+                    .to_owned(),
+            ),
             _ if may_be_bucket_limit(&error) => Self::Fatal(error),
             _ => Self::Failed(error.to_string()),
         }

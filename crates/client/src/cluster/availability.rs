@@ -18,7 +18,7 @@ pub struct AvailabilityDocument {
     pub unwritable: u32,
     /// Where strong keys can be neither read nor written.
     pub without_majority: u32,
-    /// Those, and where too many owners are so low on disk space that new strong values may fail.
+    /// Where strong puts may fail, for lack of a majority or of disk space.
     pub strong_unwritable: u32,
     /// The number of partitions of the ring.
     pub partitions: u32,
@@ -26,7 +26,7 @@ pub struct AvailabilityDocument {
     pub buckets: Vec<String>,
     /// The Redis databases that refuse requests until a `make-strong` is decided.
     pub closed_databases: Vec<u8>,
-    /// Whether so many members were declared dead that only a forced recovery can change the ring.
+    /// Whether the ring has lost its majority, and needs a forced recovery.
     pub needs_recovery: bool,
     /// Whether a cancelled change has left partitions with too few owners.
     pub needs_rebalance: bool,

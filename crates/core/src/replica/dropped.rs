@@ -61,7 +61,7 @@ impl Replica {
         }
     }
 
-    /// Has the scrub count all buckets again, if drops have made room for those that were untracked.
+    /// Requests a recount of all buckets, if drops have made room for those that were untracked.
     pub fn recount_if_fitting(&mut self, bucket_count: usize) {
         if self.trees.reset_counts_if_fitting(bucket_count) {
             self.scrub.forget_bucket_counts();

@@ -249,12 +249,18 @@ impl<'a, P: Progress> Session<'a, P> {
         let (mut foreign_count, mut example) = (0, None);
         loop {
             let key = match files::next_key(&mut keys).await {
-Ok(Some(entry)) if self.visited.contains(&hash(&[&entry.key])) => continue,
-Ok(Some(entry)) => entry.key,
-Ok(None) => break,
-Err(error) if is_denied(&error) => break self.progress.warn("keys from an earlier copy may stay in the target: looking for them requires the list permission there"),
-Err(error) => return Err(error.into()),
-};
+                Ok(Some(entry)) if self.visited.contains(&hash(&[&entry.key])) => continue,
+                Ok(Some(entry)) => entry.key,
+                Ok(None) => break,
+                Err(error) if is_denied(&error) => {
+                    self.progress.warn(
+                        "keys from an earlier copy may stay in the target: looking for them \
+                         requires the list permission there",
+                    );
+                    break;
+                }
+                Err(error) => return Err(error.into()),
+            };
             if self.journal.get(&key).is_some() || self.journal.checkpoint.has_earlier_copy {
                 self.push_current(key).await?;
             } else {

@@ -118,7 +118,8 @@ prop_compose! {
         let dropped = (drops > 0).then(|| (bucket(0), Generation(drops)));
         Facts {
             generations: dropped.into_iter().collect(),
-            strong_databases: Databases(strong_databases),converting: Converting::default(),
+            strong_databases: Databases(strong_databases),
+            converting: Converting::default(),
             ring: version.map(ring),
             change: ChangeFacts {
                 previous: version.filter(|version| *version > 1).map(|version| ring(version - 1)),
