@@ -5,7 +5,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::row::{Row, counter_base};
-use super::{DEDUP_RETENTION, Document, Head, Kind, MAX_ENTRIES, TypeError, Update, runs};
+use super::{
+    DEDUP_RETENTION, Document, Head, Kind, MAX_ENTRIES, RETRY_WINDOW, TypeError, Update, runs,
+};
 use crate::object::context::Context;
 use crate::object::entry::{put_slot, read_slot};
 use crate::object::fields::{Reader, put_bytes, put_number};
@@ -91,6 +93,21 @@ impl Change {
             })
         };
         self.edits.iter().any(|edit| matches!(edit, Edit::Write(_, Cell::Count(step)) if step.writer == Writer::Client && step.sequence > 1 && !is_seen(step.run)))
+    }
+
+    /// Refuses a tally whose total may be part of the counter's initial value. For example, a restore sets the
+    /// counter to 40 and knows no runs. The writer's next total, 41, would make it 81.
+    pub fn check_tally(&self, since: WallTime) -> Result<(), TypeError> {
+        let max_skew = DEDUP_RETENTION.saturating_sub(RETRY_WINDOW);
+        let may_include_run = |entry: &Entry| {
+            matches!(entry.cell, Cell::Register(_)) && entry.stamp.wall().after(max_skew) >= since
+        };
+        let mut entries = self.seen.iter().flat_map(|seen| seen.state.entries());
+        if entries.any(may_include_run) && self.continues_unseen_run() {
+            let message = "this tally continues a total that the counter may already include, since it was set, restored or copied: go on with a new writer";
+            return Err(TypeError::Invalid(message.to_owned()));
+        }
+        Ok(())
     }
 
     fn is_expiry_only(&self) -> bool {

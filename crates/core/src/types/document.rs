@@ -313,9 +313,15 @@ impl Update {
     }
 
     pub fn has_tally(&self) -> bool {
+        self.tally_since().is_some()
+    }
+
+    /// The earliest [`Tally::since`] in this update, or `None` if it has no tally.
+    pub fn tally_since(&self) -> Option<WallTime> {
         match self {
-            Self::Fields(fields) => fields.values().flatten().any(Self::has_tally),
-            other => matches!(other, Self::Tally(_)),
+            Self::Fields(fields) => fields.values().flatten().filter_map(Self::tally_since).min(),
+            Self::Tally(tally) => Some(tally.since),
+            _ => None,
         }
     }
 

@@ -97,6 +97,9 @@ impl<'a> Updater<'a> {
         } else {
             change.push(None, self.update);
         }
+        if let Some(since) = self.update.tally_since() {
+            change.check_tally(since)?;
+        }
         let ack = put(self.db, self.key.clone(), change).await?;
         let after = Head::from_state(&written_row(&ack)).live(self.db.now()).cloned();
         Ok(UpdateOutcome { before, after, ack: Some(ack) })
@@ -128,6 +131,11 @@ impl<'a> Updater<'a> {
         }
         let before = object.collect_members(container, &names, &rows);
         update.apply(before.clone())?;
+        if let Some(since) = update.tally_since() {
+            for (name, row) in names.iter().zip(&rows) {
+                Change { seen: Some(row.seen()), ..row_change(update, name) }.check_tally(since)?;
+            }
+        }
         let mut outcome = UpdateOutcome { before, after: None, ack: None };
         let mut head_stamps = (object.head.floor, Stamp::default());
         if adds_data {

@@ -80,6 +80,35 @@ fn tally_does_not_resurrect_dropped_total() {
     });
 }
 
+/// A restore or a copy sets the sum, and the writer's next total includes it again.
+#[test]
+fn tally_does_not_count_twice_in_restored_counter() {
+    run_drill(3, 8, |drill| {
+        for (name, expected) in [("counter", "41"), ("map", r#"{"field":41}"#)] {
+            let shape = |update| if name == "map" { in_field(update) } else { update };
+            let (key, next) = (key("default", name), shape(tally(drill, 41, 41)));
+            drill.wait(5);
+            drill.update(0, &key, shape(Update::Set(Document::Counter(40.into()))), Expiry::Never);
+            assert!(drill.write(1, &key, Mutation::Update(next, Expiry::Never)).is_err());
+            drill.update(1, &key, shape(tally(drill, 1, 0)), Expiry::Never);
+            drill.update(2, &key, shape(tally(drill, 2, 1)), Expiry::Never);
+            assert_eq!(drill.get(0, &key).as_deref(), Ok(expected));
+        }
+    });
+}
+
+#[test]
+fn tally_crosses_split_if_counter_was_set_long_before() {
+    run_drill(3, 8, |drill| {
+        let key = key("default", "stock");
+        drill.update(0, &key, Update::Set(Document::Counter(40.into())), Expiry::Never);
+        drill.wait(130);
+        // The first increment has not arrived at these replicas.
+        drill.update(1, &key, tally(drill, 2, 2), Expiry::Never);
+        assert_eq!(drill.get(0, &key).as_deref(), Ok("42"));
+    });
+}
+
 #[test]
 fn tally_does_not_resurrect_deleted_map_field() {
     run_drill(3, 8, |drill| {
