@@ -4,6 +4,7 @@
 mod attention;
 mod availability;
 mod health;
+mod repairs;
 
 use std::time::Duration;
 
@@ -15,8 +16,9 @@ use crate::error::ClientError;
 use crate::transport::{Call, Client, SERVER_TIMEOUT};
 
 pub use attention::needing_attention;
-pub use availability::AvailabilityDocument;
+pub use availability::{AvailabilityDocument, BrokenLinkDocument};
 pub use health::{Health, HealthState};
+pub use repairs::RepairsDocument;
 
 /// The timeout for a commit, which must reach a majority of the members and every node whose data would move.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -106,6 +108,10 @@ pub struct MemberDocument {
 }
 
 impl MemberDocument {
+    /// The [`Self::phi`] after about seven missed heartbeats. The status reports such a link, although the failure
+    /// detector waits longer.
+    pub const SILENT_PHI: f64 = 3.0;
+
     /// Whether the node is a member and is considered reachable.
     pub fn is_up(&self) -> bool {
         self.state == "up"

@@ -121,6 +121,9 @@ pub struct NodeReport {
     /// a member's partitions while it is listed here.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lagging_clocks: Vec<String>,
+    /// The ids of the nodes with which it has exchanged no heartbeat for several seconds, in either direction.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub silent_peers: Vec<String>,
     /// The node's disk space, or `None` if its store is in memory or its version doesn't report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskDocument>,

@@ -48,7 +48,8 @@ pub(super) async fn run(StatusArgs { watch, all, connection }: StatusArgs) -> Co
         // Without the node's prediction, the health is estimated from the reports.
         let (survey, availability) = (survey?, availability.unwrap_or_default());
         let cancelled_version = client.cancelled_version().await.unwrap_or_default();
-        let faults = machines::faults(&survey, cancelled_version.is_some());
+        let is_cancelling = availability.as_ref().is_some_and(|status| status.is_cancelling);
+        let faults = machines::faults(&survey, is_cancelling || cancelled_version.is_some());
         let inventory = Inventory::new(&survey);
         let survey: Survey = survey.into();
         let departing = if connection.json {
@@ -76,7 +77,11 @@ pub(super) async fn run(StatusArgs { watch, all, connection }: StatusArgs) -> Co
             let layout =
                 if all || !is_large(survey.nodes.len()) { Layout::Nodes } else { Layout::Zones };
             print_members(survey, layout, &inventory, &legacy)?;
-            if let Some(version) = cancelled_version {
+            if is_cancelling {
+                output::line(
+                    "the change is being cancelled; each owner must halt first, or be declared dead",
+                )?;
+            } else if let Some(version) = cancelled_version {
                 output::line(&format!("{}; {CANCELLED_ADVICE}", cancelled(version)))?;
             }
         }

@@ -30,6 +30,23 @@ pub struct AvailabilityDocument {
     pub needs_recovery: bool,
     /// Whether a cancelled change has left partitions with too few owners.
     pub needs_rebalance: bool,
+    /// Whether the ring change is halted, and its cancellation is not decided yet.
+    #[serde(default)]
+    pub is_cancelling: bool,
+    /// Up to ten running members that can't reach other running members.
+    #[serde(default)]
+    pub broken_links: Vec<BrokenLinkDocument>,
+}
+
+/// A member that has lost contact with peers that the queried node considers up.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = BrokenLink))]
+#[non_exhaustive]
+pub struct BrokenLinkDocument {
+    /// Its name.
+    pub node: String,
+    /// The names of those peers.
+    pub peers: Vec<String>,
 }
 
 impl AvailabilityDocument {

@@ -1,6 +1,7 @@
 //! Summarises a cluster's health for the on-call operator: its state, which nodes are down and for how long,
 //! what still works, and what to do.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -9,7 +10,8 @@ use serde::Serialize;
 use stator_core::ring::{Copies, tolerance};
 
 use super::{
-    AvailabilityDocument, ClusterDocument, EnduresDocument, LossesDocument, MemberDocument,
+    AvailabilityDocument, BrokenLinkDocument, ClusterDocument, EnduresDocument, LossesDocument,
+    MemberDocument,
 };
 use crate::human::natural_order;
 use crate::node::{NodeDocument, UnderReplicatedDocument};
@@ -92,6 +94,16 @@ impl Health {
         {
             return Self::for_removed_node(&removed.member.name);
         }
+        let queried = queried.map(|node| node.member);
+        let has_later_ring = |node: &MemberReport<'_>| {
+            node.member.is_down()
+                && node.report.is_ok_and(|report| report.ring_version > cluster.ring_version)
+        };
+        if let Some(departed) = queried.filter(|member| member.is_removed())
+            && members.iter().any(has_later_ring)
+        {
+            return Self::for_departed_node(&departed.name);
+        }
         members.retain(|node| !node.member.is_joining() && !node.member.is_removed());
         let degraded = under_replicated(&members);
         let under_replicated: Vec<_> =
@@ -101,7 +113,15 @@ impl Health {
         let is_moving = cluster.transition.is_some();
         let assessment =
             Assessment { members, degraded, is_moving, endures, availability, wording };
-        let (state, works) = assessment.state();
+        let (state, mut works) = assessment.state();
+        if let Some(joiner) = queried.filter(|member| member.is_joining())
+            && !assessment.members.is_empty()
+        {
+            works = format!(
+                "{works}. {} itself refuses requests until its join is committed",
+                joiner.name
+            );
+        }
         let (problems, actions) = assessment.diagnose(state);
         Self { state, what: problems, works, to_do: actions, under_replicated, endures }
     }
@@ -119,6 +139,15 @@ impl Health {
             ),
             under_replicated: Vec::new(),
             endures: None,
+        }
+    }
+
+    /// The health to report when the queried node has left, and the members have forgotten it.
+    fn for_departed_node(name: &str) -> Self {
+        Self {
+            what: format!("{name} has left the cluster"),
+            to_do: format!("Ask another node, and stop {name}"),
+            ..Self::for_removed_node(name)
         }
     }
 }
@@ -175,6 +204,11 @@ impl Assessment<'_> {
             && self.damaged().next().is_none()
             && self.degraded.is_empty()
             && self.stuck_procedures().next().is_none()
+            && self.broken_links().is_empty()
+    }
+
+    fn broken_links(&self) -> &[BrokenLinkDocument] {
+        self.availability.map_or(&[], |availability| &availability.broken_links)
     }
 
     fn stuck_procedures(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
@@ -258,6 +292,10 @@ impl Assessment<'_> {
             problems.push(self.outage(&down));
             actions.extend(self.remedies(&down));
         }
+        if !self.broken_links().is_empty() {
+            problems.push(describe_links(self.broken_links()));
+            actions.push("Check the network between their peer ports".to_owned());
+        }
         let silent: Vec<String> = self.silent().collect();
         if self.wording.by_zone && silent.len() > MAX_NAMED_NODES {
             problems.push(format!("{} nodes can't be queried from here", silent.len()));
@@ -279,9 +317,9 @@ impl Assessment<'_> {
                 "If the objects are not healed within a minute, see \"Damaged data\" in the manual";
             actions.push(advice.to_owned());
         }
-        // Missing copies are expected while a node is down, so don't report them.
-        if !self.degraded.is_empty() && down.is_empty() && self.stuck_procedures().next().is_none()
-        {
+        // Missing copies are expected while a node is unreachable, so don't report them.
+        let is_connected = down.is_empty() && self.broken_links().is_empty();
+        if !self.degraded.is_empty() && is_connected && self.stuck_procedures().next().is_none() {
             let (degraded, total) = (self.degraded.len(), self.partitions());
             problems.push(format!(
                 "{degraded} of {total} partitions have fewer copies in sync than they should"
@@ -322,8 +360,12 @@ impl Assessment<'_> {
     fn outage(&self, down: &[&MemberReport<'_>]) -> String {
         if !self.wording.by_zone || down.len() <= MAX_NAMED_NODES {
             return join_names(down.iter().map(|node| {
-                let downtime = node.member.silent_ms.map(format_millis);
-                let name = &node.member.name;
+                let MemberDocument { name, phi, silent_ms, .. } = node.member;
+                // Its heartbeats arrive, but they echo none of the queried node's.
+                if *phi >= MemberDocument::SILENT_PHI && silent_ms.is_some_and(|ms| ms < 3_000) {
+                    return format!("{name} sends messages, but receives none");
+                }
+                let downtime = silent_ms.map(format_millis);
                 downtime.map_or_else(
                     || format!("{name} is down"),
                     |downtime| format!("{name} has been down for {downtime}"),
@@ -514,6 +556,22 @@ fn adjust_tolerance(
         data: adjust(reported.data, 1),
         quorum: adjust(reported.quorum, (replicas / 2 + 1) as u8),
     }
+}
+
+/// Names each broken link once, although both ends report it.
+fn describe_links(links: &[BrokenLinkDocument]) -> String {
+    let mut links: Vec<&BrokenLinkDocument> = links.iter().collect();
+    links.sort_by_key(|link| Reverse(link.peers.len()));
+    let describe = |(index, link): (usize, &&BrokenLinkDocument)| {
+        let is_named = |peer: &&String| {
+            links[..index]
+                .iter()
+                .any(|other| other.node == **peer && other.peers.contains(&link.node))
+        };
+        let peers = join_names(link.peers.iter().filter(|peer| !is_named(peer)).cloned());
+        (!peers.is_empty()).then(|| format!("{} has no contact with {peers}", link.node))
+    };
+    links.iter().enumerate().filter_map(describe).collect::<Vec<_>>().join("; ")
 }
 
 /// Sorts and deduplicates names, and joins them as in `n1, n2 and n3`.

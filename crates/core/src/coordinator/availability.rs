@@ -20,6 +20,8 @@ pub struct Availability<'a> {
     pub unreadable: BTreeSet<(NodeId, Partition)>,
     /// The nodes that refuse new values.
     pub full: BTreeSet<NodeId>,
+    /// The nodes that the coordinator can't reach, beside those that the view suspects.
+    pub unreachable: BTreeSet<NodeId>,
 }
 
 impl Availability<'_> {
@@ -82,6 +84,8 @@ impl Availability<'_> {
     }
 
     fn is_up(&self, node: NodeId) -> bool {
-        !self.view.suspected.contains_key(&node) && !self.view.dead.contains(&node)
+        !self.view.suspected.contains_key(&node)
+            && !self.view.dead.contains(&node)
+            && !self.unreachable.contains(&node)
     }
 }

@@ -52,7 +52,7 @@ pub(super) async fn plan(api: SharedApi, request: Request) -> HandlerResult {
     };
     let (view, shards) = (api.backend.view(), api.backend.inspect().await.total);
     let local = status::LocalStatus::new(&view, &shards);
-    plan.warnings.extend(space::shortfalls(&api, &plan, local.replica_bytes).await?);
+    plan.warnings.extend(space::warnings(&api, &plan).await?);
     let document = plan::document(&plan, &view, local.replica_bytes, shards.budget);
     Ok(json::response(StatusCode::OK, &document))
 }

@@ -63,6 +63,7 @@ pub(super) struct NodeReport {
     pub(super) node: NodeDocument,
     /// `None` if the node uses an in-memory store or is too old to report disk space.
     pub(super) disk: Option<DiskDocument>,
+    pub(super) silent_peers: Vec<String>,
     pub(super) history: HistoryDocument,
     pub(super) last_backup: Option<WallTime>,
     /// `None` if the estimate timed out or the node is too old to provide one.

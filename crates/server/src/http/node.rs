@@ -6,13 +6,15 @@ pub(super) mod history;
 use std::time::Duration;
 
 use axum::extract::Request;
+use futures_util::{StreamExt, stream};
 use http::{Method, StatusCode};
 use serde::Serialize;
 use stator_client::{
-    DiskDocument, HintsDocument, NodeDocument, PartitionDocument, SinceStartDocument,
-    UnderReplicatedDocument,
+    Detail, DiskDocument, HintsDocument, MemberDocument, NodeDocument, NodeReport,
+    PartitionDocument, SinceStartDocument, UnderReplicatedDocument,
 };
 use stator_core::identity::NodeId;
+use stator_core::membership::admin::{AdminRequest, AdminResponse, ClusterStatus, MemberStatus};
 use stator_core::protocol::status::{
     BackgroundCounts, NodeStatus, PartitionStatus, ScrubStats, ShardStatus,
 };
@@ -21,13 +23,17 @@ use stator_core::ring::view::View;
 use stator_core::time::WallTime;
 use stator_core::token::Partition;
 
+use crate::access::PeerScope;
 use crate::ages::CheckAges;
 use crate::fault_tolerance;
 use crate::http::api_state::{ApiState, SharedApi};
-use crate::http::json;
 use crate::http::path::Target;
 use crate::http::problem::{HandlerResult, Problem, kind};
 use crate::http::query::QueryParams;
+use crate::http::{json, peer};
+
+/// Short, so that a node with a hung disk still reports that in time.
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// `GET /v1/node`. `partitions=no` omits the long list of partitions.
 pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
@@ -61,6 +67,7 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
             node,
             clock_offset_ms,
             lagging_clocks,
+            silent_peers: silent_peers(&api).await,
             disk_stalled,
             disk: disk(&api),
             data_format: api.backend.view().format.0,
@@ -74,6 +81,35 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
 pub(super) async fn report(api: &ApiState, list_partitions: ListPartitions) -> NodeDocument {
     let status = api.backend.inspect().await;
     document(api, &status, list_partitions)
+}
+
+/// Fetches each member's report, in member order.
+pub(super) async fn survey(api: &ApiState, cluster: &ClusterStatus) -> Vec<Option<NodeReport>> {
+    let query = async |member: MemberStatus| {
+        if member.id == api.backend.me() {
+            let mut own = NodeReport::default();
+            own.node = report(api, ListPartitions::No).await;
+            own.silent_peers = silent_peers(api).await;
+            (own.disk, own.disk_stalled) = (disk(api), api.backend.stats().is_disk_stalled);
+            return Some(own);
+        }
+        let call = peer::call(api, &member, PeerScope::Status, async |client| {
+            client.node_report(Detail::Sums).await.map(|report| (report.node.id.clone(), report))
+        });
+        call.await.ok()
+    };
+    stream::iter(cluster.members.clone()).map(query).buffered(peer::MAX_CONCURRENCY).collect().await
+}
+
+/// See [`NodeReport::silent_peers`].
+pub(super) async fn silent_peers(api: &ApiState) -> Vec<String> {
+    let Ok(AdminResponse::Status(cluster)) =
+        api.unguarded.admin(AdminRequest::Status, MEMBERSHIP_TIMEOUT).await
+    else {
+        return Vec::new();
+    };
+    let silent = cluster.members.iter().filter(|member| member.phi >= MemberDocument::SILENT_PHI);
+    silent.map(|member| member.id.to_string()).collect()
 }
 
 /// Returns this node's disk space, or `None` for an in-memory store.
@@ -105,6 +141,8 @@ pub(super) struct Document {
     clock_offset_ms: i64,
     /// The members whose clocks it has found slow, or has not measured. They delay the freeing of expired data.
     lagging_clocks: Vec<String>,
+    /// The ids of the nodes with which it has exchanged no heartbeat for several seconds.
+    silent_peers: Vec<String>,
     /// Whether its disk has not answered for several seconds.
     disk_stalled: bool,
     /// The file system of its store; missing if the store is in memory.

@@ -271,3 +271,40 @@ fn quarantined_objects_degrade_cluster() {
         (HealthState::Degraded, "there are damaged objects on n1 and n2")
     );
 }
+
+#[test]
+fn broken_links_are_named_once() {
+    let (cluster, node) = (cluster(&["up", "up", "up"], 2, 1, 0), node());
+    let link = |node: &str, peers: &[&str]| BrokenLinkDocument {
+        node: node.to_owned(),
+        peers: peers.iter().map(|&peer| peer.to_owned()).collect(),
+    };
+    let broken_links = vec![link("n1", &["n2"]), link("n2", &["n1", "n3"]), link("n3", &["n2"])];
+    let availability = AvailabilityDocument { broken_links, ..AvailabilityDocument::default() };
+    let health = Health::with_availability(&cluster, [Ok(&node); 3], Some(&availability), None);
+    assert_eq!(
+        (health.state, &*health.what),
+        (HealthState::Degraded, "n2 has no contact with n1 and n3")
+    );
+}
+
+#[test]
+fn node_that_only_sends_is_not_called_down() {
+    let (mut cluster, node) = (cluster(&["up", "up", "down"], 1, 0, 0), node());
+    (cluster.members[2].phi, cluster.members[2].silent_ms) = (9.0, Some(400));
+    assert_eq!(Health::of(&cluster, [Ok(&node); 3]).what, "n3 sends messages, but receives none");
+}
+
+#[test]
+fn non_members_say_that_they_refuse_requests() {
+    let (mut joining, node) = (cluster(&["joining", "up", "up"], 1, 0, 0), node());
+    joining.members[0].hints = Some(0);
+    let health = Health::of(&joining, [Ok(&node); 3]);
+    assert!(health.works.contains("n1 itself refuses requests"), "{health}");
+
+    let mut forgotten = cluster(&["removed", "down", "down"], 0, 0, 64);
+    forgotten.members[0].hints = Some(0);
+    let member = NodeDocument { ring_version: 3, ..node.clone() };
+    let health = Health::of(&forgotten, [Ok(&node), Ok(&member), Ok(&member)]);
+    assert_eq!(health.what, "n1 has left the cluster");
+}

@@ -1,13 +1,17 @@
-//! The members' addresses, which any client may read.
+//! The members' addresses and pending repairs, which any client may read.
 
 use axum::extract::Request;
 use http::{Method, StatusCode};
 use serde::Serialize;
-use stator_core::membership::admin::{AdminRequest, AdminResponse, MemberStatus};
+use stator_client::RepairsDocument;
+use stator_core::membership::admin::{AdminRequest, AdminResponse, ClusterStatus, MemberStatus};
 
-use crate::http::api_state::SharedApi;
-use crate::http::json;
+use super::status;
+use crate::http::api_state::{ApiState, SharedApi};
+use crate::http::path::Target;
 use crate::http::problem::{HandlerResult, Intent, Problem};
+use crate::http::query::{ADMIN_TIMEOUT, QueryParams};
+use crate::http::{json, node};
 use crate::member_state::state_name;
 
 /// The members of the cluster.
@@ -18,6 +22,9 @@ pub(in crate::http) struct Document {
     members: Vec<Place>,
     /// The cluster's id; null if the node knows no ring.
     cluster: Option<String>,
+    /// Only with `repairs=true`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    repairs: Option<RepairsDocument>,
 }
 
 /// Where a node is.
@@ -54,15 +61,29 @@ impl From<&MemberStatus> for Place {
 /// `GET /v1/members`.
 pub(in crate::http) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
     super::require_method(&request, &[Method::GET, Method::HEAD], "GET, HEAD")?;
-    let timeout = super::parse_timeout(&request)?;
+    let params = QueryParams::parse(Target::from_request(&request).query, &["timeout", "repairs"])?;
+    let timeout = params.timeout(ADMIN_TIMEOUT)?;
     // Bypass access control: the full status needs a permission, but this subset doesn't.
     let status = api.unguarded.admin(AdminRequest::Status, timeout).await;
     let AdminResponse::Status(status) = status.map_err(|error| Problem::from_admin(&error))? else {
         return Err(Problem::unexpected_response(Intent::Read));
     };
+    let repairs = if params.flag("repairs")? { Some(repairs(&api, &status).await) } else { None };
     let document = Document {
+        repairs,
         members: status.members.iter().map(Place::from).collect(),
         cluster: status.ring.map(|ring| ring.cluster.to_string()),
     };
     Ok(json::response(StatusCode::OK, &document))
+}
+
+async fn repairs(api: &ApiState, cluster: &ClusterStatus) -> RepairsDocument {
+    let reports = node::survey(api, cluster).await;
+    // A node whose disk hangs can't count its hints.
+    let reports = reports.iter().map(|report| {
+        report.as_ref().filter(|report| !report.disk_stalled).map(|report| &report.node)
+    });
+    let members: Vec<_> =
+        cluster.members.iter().map(|member| status::member(member, None)).collect();
+    RepairsDocument::new(&members, reports)
 }

@@ -1,59 +1,68 @@
 //! Compares the data that each node gains in a plan with its free disk space.
 
-use futures_util::{StreamExt, stream};
+use stator_client::DiskDocument;
 use stator_core::membership::admin::{AdminRequest, AdminResponse, MemberStatus};
 use stator_core::ring::Plan;
 
 use super::status::LocalStatus;
-use crate::access::PeerScope;
 use crate::http::api_state::ApiState;
 use crate::http::problem::{Problem, kind};
 use crate::http::query::ADMIN_TIMEOUT;
 use crate::http::{node, peer};
 
-/// Describes each node that has too little space for the plan. Nodes that don't report their space are assumed
-/// to have enough, since a move pauses anyway before it fills a disk.
-pub(super) async fn shortfalls(
-    api: &ApiState,
-    plan: &Plan,
-    replica_bytes: u64,
-) -> Result<Vec<String>, Problem> {
-    if replica_bytes == 0 {
+/// Describes each node that has too little space for the plan, or that may hold it up.
+pub(in crate::http) async fn warnings(api: &ApiState, plan: &Plan) -> Result<Vec<String>, Problem> {
+    if plan.moves.is_empty() {
         return Ok(Vec::new());
     }
-    let check = async |member: MemberStatus| {
-        // Departing replicas are not subtracted, because they may be dropped last.
-        let replicas = plan.moves.iter().filter(|transfer| transfer.to == member.id).count();
-        let gain = Some(replicas as u64 * replica_bytes).filter(|gain| *gain > 0)?;
-        let room = bytes_for_moves(api, &member).await.filter(|room| *room < gain)?;
-        Some(format!(
+    let replica_bytes = replica_bytes(api).await;
+    let warn = |(member, disk): &(MemberStatus, DiskDocument)| {
+        let is_full =
+            disk.free_bytes < disk.reserve_bytes && plan.ring.members.contains_key(&member.id);
+        shortfall(plan, member, disk, replica_bytes).or_else(|| {
+            is_full.then(|| format!(
+                "{} is nearly full. If it can't store the writes that it has missed, the change waits until it has a larger disk",
+                member.name
+            ))
+        })
+    };
+    Ok(disks(api).await?.iter().filter_map(warn).collect())
+}
+
+/// Nodes that don't report their space are left out, since a move pauses anyway before it fills a disk.
+async fn disks(api: &ApiState) -> Result<Vec<(MemberStatus, DiskDocument)>, Problem> {
+    let cluster = peer::cluster(api).await?;
+    let reports = node::survey(api, &cluster).await;
+    let members = cluster.members.into_iter().zip(reports);
+    Ok(members.filter_map(|(member, report)| Some((member, report?.disk?))).collect())
+}
+
+async fn replica_bytes(api: &ApiState) -> u64 {
+    LocalStatus::new(&api.backend.view(), &api.backend.inspect().await.total).replica_bytes
+}
+
+fn shortfall(
+    plan: &Plan,
+    member: &MemberStatus,
+    disk: &DiskDocument,
+    replica_bytes: u64,
+) -> Option<String> {
+    // Departing replicas are not subtracted, because they may be dropped last.
+    let replicas = plan.moves.iter().filter(|transfer| transfer.to == member.id).count();
+    let (gain, room) = (replicas as u64 * replica_bytes, disk.bytes_for_moves());
+    (room < gain).then(|| {
+        format!(
             "{} gains about {} MiB, but has disk space for only {} MiB",
             member.name,
             gain.div_ceil(1 << 20),
             room >> 20
-        ))
-    };
-    let checks =
-        stream::iter(peer::cluster(api).await?.members).map(check).buffered(peer::MAX_CONCURRENCY);
-    Ok(checks.filter_map(std::future::ready).collect().await)
-}
-
-async fn bytes_for_moves(api: &ApiState, member: &MemberStatus) -> Option<u64> {
-    let disk = if member.id == api.backend.me() {
-        node::disk(api)
-    } else {
-        let query = peer::call(api, member, PeerScope::Status, async |client| {
-            client.node_capacity().await.map(|capacity| (capacity.node.id, capacity.disk))
-        });
-        query.await.ok()?
-    };
-    Some(disk?.bytes_for_moves())
+        )
+    })
 }
 
 /// Fails if the staged changes don't fit on the disks.
 pub(in crate::http) async fn check(api: &ApiState) -> Result<(), Problem> {
-    let view = api.backend.view();
-    let replica_bytes = LocalStatus::new(&view, &api.backend.inspect().await.total).replica_bytes;
+    let replica_bytes = replica_bytes(api).await;
     // During a change, a commit can only declare nodes dead.
     if replica_bytes == 0 || peer::cluster(api).await?.change.is_some() {
         return Ok(());
@@ -64,7 +73,11 @@ pub(in crate::http) async fn check(api: &ApiState) -> Result<(), Problem> {
     else {
         return Ok(());
     };
-    let shortfalls = shortfalls(api, &plan, replica_bytes).await?;
+    let disks = disks(api).await?;
+    let shortfalls: Vec<String> = disks
+        .iter()
+        .filter_map(|(member, disk)| shortfall(&plan, member, disk, replica_bytes))
+        .collect();
     if shortfalls.is_empty() {
         return Ok(());
     }

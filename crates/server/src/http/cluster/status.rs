@@ -99,7 +99,11 @@ pub(in crate::http) fn document(status: &ClusterStatus, local: &LocalStatus) -> 
     ClusterDocument {
         ring_version: status.ring.as_ref().map_or(0, |ring| ring.version.0),
         forced_versions: forced.map(|version| version.0).collect(),
-        members: status.members.iter().map(|node| member(node, local)).collect(),
+        members: status
+            .members
+            .iter()
+            .map(|node| member(node, (node.id == local.id).then_some(local.hints)))
+            .collect(),
         endures: local.fault_tolerance.as_ref().map(tolerance_document),
         transition: change.map(|change| transition(change, &status.members, local)),
     }
@@ -133,7 +137,7 @@ fn transition(
     }
 }
 
-fn member(member: &MemberStatus, local: &LocalStatus) -> MemberDocument {
+pub(super) fn member(member: &MemberStatus, hints: Option<u64>) -> MemberDocument {
     MemberDocument {
         name: member.name.clone(),
         id: member.id.to_string(),
@@ -144,7 +148,7 @@ fn member(member: &MemberStatus, local: &LocalStatus) -> MemberDocument {
         state: state_name(member.state).to_owned(),
         phi: if member.phi.is_finite() { member.phi } else { f64::MAX },
         share: member.share,
-        hints: (member.id == local.id).then_some(local.hints),
+        hints,
         ring_version: member.ring.0,
         silent_ms: member.silent_for.map(|silent| silent.as_millis() as u64),
     }

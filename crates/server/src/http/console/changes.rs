@@ -18,6 +18,7 @@ use super::content::Content;
 use super::form::Form;
 use super::{format, plot, survey};
 use crate::http::api_state::ApiState;
+use crate::http::cluster::space;
 use crate::http::problem::{Intent, Problem};
 use crate::http::query::ADMIN_TIMEOUT;
 use crate::member_state::state_name;
@@ -59,7 +60,10 @@ pub(super) async fn content(api: &ApiState, params: &ChangesParams) -> Result<Co
 async fn fetch_plan(api: &ApiState) -> Result<Option<Plan>, String> {
     let has_content = |plan: &Plan| !plan.changes.is_empty() || !plan.warnings.is_empty();
     match api.backend.admin(AdminRequest::Plan, ADMIN_TIMEOUT).await {
-        Ok(AdminResponse::Plan(plan)) => Ok(Some(plan).filter(has_content)),
+        Ok(AdminResponse::Plan(mut plan)) => {
+            plan.warnings.extend(space::warnings(api, &plan).await.unwrap_or_default());
+            Ok(Some(plan).filter(has_content))
+        }
         Ok(_) => Err(Problem::unexpected_response(Intent::Read).detail().to_owned()),
         Err(AdminError::NothingStaged) => Ok(None),
         Err(error) => Err(error.to_string()),

@@ -60,10 +60,10 @@ pub(super) async fn all(api: &ApiState) -> Result<Arc<Survey>, Problem> {
         SurveyEntry { member, report }
     });
     let nodes: Vec<SurveyEntry> = requests.buffered(MAX_CONCURRENCY).collect().await;
-    let availability = availability::document(
-        &api.backend.view(),
-        nodes.iter().filter_map(|node| Some((node.member.id, &node.report.as_ref().ok()?.node))),
-    );
+    let reports = nodes.iter().map(|SurveyEntry { member, report }| {
+        (member, report.as_ref().ok().map(|report| (&report.node, &report.silent_peers[..])))
+    });
+    let availability = availability::document(&api.backend.view(), &reports.collect::<Vec<_>>());
     let survey =
         Arc::new(Survey { fetched_at: Instant::now(), cluster, nodes, departing, availability });
     *cached = Some(Arc::clone(&survey));
@@ -88,6 +88,7 @@ async fn fetch_report(api: &ApiState, member: &MemberStatus) -> Result<NodeRepor
         return Ok(NodeReport {
             node,
             disk: node::disk(api),
+            silent_peers: node::silent_peers(api).await,
             history: node::history::report(api),
             last_backup: api.backend.stats().last_backup,
             staleness,
@@ -95,8 +96,10 @@ async fn fetch_report(api: &ApiState, member: &MemberStatus) -> Result<NodeRepor
     }
     call(api, member, PeerScope::Status, async |client| {
         let deadline = Instant::now() + STALENESS_TIMEOUT;
-        let (stator_client::NodeReport { node, disk, last_backup_unix_ms, .. }, history) =
-            tokio::try_join!(client.node_report(Detail::Sums), client.history())?;
+        let (
+            stator_client::NodeReport { node, disk, silent_peers, last_backup_unix_ms, .. },
+            history,
+        ) = tokio::try_join!(client.node_report(Detail::Sums), client.history())?;
         let query = StalenessQuery::default();
         let staleness =
             timeout_at(deadline, client.staleness(&query)).await.ok().and_then(Result::ok);
@@ -105,6 +108,7 @@ async fn fetch_report(api: &ApiState, member: &MemberStatus) -> Result<NodeRepor
             NodeReport {
                 node,
                 disk,
+                silent_peers,
                 history,
                 last_backup: last_backup_unix_ms.map(WallTime::from_millis),
                 staleness,

@@ -5,11 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use stator_core::coordinator::availability::Availability;
+use stator_core::identity::NodeId;
 use stator_core::object::{Key, ObjectKey};
+use stator_core::protocol::effect::{DiskLevel, Input};
 use stator_core::ring::StagedChange;
 use stator_db::Expiry;
 
 use super::{Drill, key, run_drill};
+use crate::network::Direction;
 
 /// Writes one key per partition into buckets of each kind.
 fn fill(drill: &mut Drill) -> Vec<ObjectKey> {
@@ -34,8 +37,14 @@ fn absent_neighbour(drill: &Drill, key: &ObjectKey) -> ObjectKey {
 
 /// Whether the first node's status says that a get and a put succeed.
 fn predict(drill: &Drill, key: &ObjectKey) -> (bool, bool) {
-    let (world, mut unreadable) = (&drill.world, BTreeSet::new());
+    predict_for(drill, key, BTreeSet::new())
+}
+
+/// Like [`predict`], for a coordinator that can't reach some nodes.
+fn predict_for(drill: &Drill, key: &ObjectKey, unreachable: BTreeSet<NodeId>) -> (bool, bool) {
+    let (world, mut unreadable, mut full) = (&drill.world, BTreeSet::new(), BTreeSet::new());
     for (node, &id) in world.nodes.iter().zip(&world.layout.nodes) {
+        full.extend(node.disk_reserved.then_some(id));
         let partitions = node.shards.iter().flat_map(|shard| shard.status().partitions);
         unreadable.extend(
             partitions
@@ -43,10 +52,18 @@ fn predict(drill: &Drill, key: &ObjectKey) -> (bool, bool) {
                 .map(|(partition, _)| (id, partition)),
         );
     }
-    let status =
-        Availability { view: world.view_of(0).expect("a view"), unreadable, full: BTreeSet::new() };
+    let view = world.view_of(0).expect("a view");
+    let status = Availability { view, unreadable, full, unreachable };
     let partition = world.layout.ring.partition_of(key.token());
     (status.can_read(key.bucket(), partition), status.can_write(key.bucket(), partition))
+}
+
+/// Whether a get and a put through `node` succeed.
+fn try_requests(drill: &mut Drill, node: usize, key: ObjectKey) -> (bool, bool) {
+    let absent = absent_neighbour(drill, &key);
+    let get = drill.get(node, &key).and_then(|_| drill.get(node, &absent));
+    let put = drill.call(node, async |db| db.set(key, "pear".into(), Expiry::Never).await);
+    (get.is_ok(), put.is_ok())
 }
 
 #[test]
@@ -82,15 +99,11 @@ fn status_agrees_with_real_requests() {
             drill.kill(&victims);
             drill.wait(40);
             for key in keys {
-                let (predicted, name) = (predict(drill, &key), key.clone());
-                let absent = absent_neighbour(drill, &key);
-                let get = drill.get(0, &key).and_then(|_| drill.get(0, &absent));
-                let put = drill
-                    .call(0, async |db| db.set(key, "pear".into(), Expiry::Never).await.map(drop));
+                let (predicted, real) = (predict(drill, &key), try_requests(drill, 0, key.clone()));
                 outcomes.borrow_mut().insert(predicted);
-                if predicted != (get.is_ok(), put.is_ok()) {
+                if predicted != real {
                     mismatches.borrow_mut().push(format!(
-                        "{scenario}, {victims:?}, {name}: {predicted:?}, but {get:?}, {put:?}"
+                        "{scenario}, {victims:?}, {key}: {predicted:?}, but {real:?}"
                     ));
                 }
             }
@@ -98,4 +111,51 @@ fn status_agrees_with_real_requests() {
     }
     assert!(mismatches.borrow().is_empty(), "{:#?}", mismatches.borrow());
     assert!(outcomes.borrow().len() >= 3, "requests succeed and fail: {outcomes:?}");
+}
+
+#[test]
+fn status_agrees_with_real_requests_beside_full_disks() {
+    let outcomes = RefCell::new(BTreeSet::new());
+    for (members, full) in [(3, 0..1), (3, 1..3), (3, 0..3), (5, 0..2), (5, 1..4), (5, 1..5)] {
+        run_drill(members, 8, |drill| {
+            let keys = fill(drill);
+            for node in full.clone() {
+                drill.world.nodes[node].disk_reserved = true;
+                drill.world.broadcast_to_shards(node, &Input::Disk(DiskLevel::Reserve));
+            }
+            drill.wait(5);
+            for key in keys {
+                let (predicted, real) = (predict(drill, &key), try_requests(drill, 0, key.clone()));
+                outcomes.borrow_mut().insert(predicted);
+                // The status only says that a strong put may fail.
+                let is_lucky =
+                    key.bucket().is_strong() && (predicted, real) == ((true, false), (true, true));
+                assert!(
+                    predicted == real || is_lucky,
+                    "{full:?} of {members}, {key}: {predicted:?}, but {real:?}"
+                );
+            }
+        });
+    }
+    assert_eq!(outcomes.into_inner(), [(true, false), (true, true)].into());
+}
+
+#[test]
+fn status_promises_nothing_that_a_broken_link_prevents() {
+    let outcomes = RefCell::new(BTreeSet::new());
+    run_drill(3, 8, |drill| {
+        let (keys, until) = (fill(drill), drill.world.now.after(Duration::from_hours(1)));
+        drill.world.cut(Direction { from: 1, to: 2 }, until);
+        drill.wait(40);
+        for key in keys {
+            let predicted = predict_for(drill, &key, [drill.world.layout.nodes[2]].into());
+            let real = try_requests(drill, 1, key.clone());
+            assert!(
+                real.0 >= predicted.0 && real.1 >= predicted.1,
+                "{key}: {predicted:?}, but {real:?}"
+            );
+            outcomes.borrow_mut().insert(real.0);
+        }
+    });
+    assert_eq!(outcomes.into_inner(), [false, true].into());
 }

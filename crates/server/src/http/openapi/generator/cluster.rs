@@ -57,6 +57,7 @@ pub(super) fn members() -> PathItems {
     }] });
     let members = cluster("Where the members are.", "For clients of any user.")
         .response("200", document("The members, by name.", "Members", example));
+    let members = with_query_params(members, &["repairs"]);
     parts::read_only_path("/v1/members", "getMembers", members, &[PARAMS, ADMINISTRATION])
 }
 

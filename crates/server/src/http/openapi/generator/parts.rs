@@ -250,6 +250,11 @@ fn describe_param(name: &str) -> (Schema, &'static str, Value) {
             "Also asks each member, and reports which requests fail.",
             json!("true"),
         ),
+        "repairs" => (
+            plain(one_of(&["true", "false"])),
+            "Also asks each member whether it has hints or repairs for a running one.",
+            json!("true"),
+        ),
         "tokens" => (
             plain(one_of(&["true", "false"])),
             "Returns the last `version` and the highest `fence` of a strong key as JSON, even if it is deleted.",
