@@ -74,6 +74,9 @@ pub(crate) struct CopyArgs {
     /// Compare all objects again, and also replace values that the copy didn't write. Keys that only the target has stay
     #[arg(long)]
     pub(crate) overwrite: bool,
+    /// Don't wait for hints and repairs. The target may then lack writes that an owner of the source has missed
+    #[arg(long)]
+    pub(crate) skip_repairs: bool,
     /// Where to keep the position and the record of copied versions [default: a file in ~/.local/state/stator]
     #[arg(long, value_name = "FILE")]
     pub(crate) state_file: Option<PathBuf>,

@@ -7,7 +7,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use crate::harness::{
-    Cluster, Node, Redis, Request, Response, assert_success, json, stderr, wait_until,
+    Cluster, Node, Redis, Request, Response, assert_success, json, run, stderr, wait_until,
 };
 
 fn json_lines(response: &Response) -> Vec<Value> {
@@ -268,6 +268,43 @@ fn resumed_copy_changes_only_its_own_versions() {
     let without_state = copy(&["--state-file", &dir.path().join("state").to_string_lossy()]);
     assert!(!without_state.status.success() && stderr(&without_state).contains("failed: other: "));
     assert_eq!(keys(&node, "new"), "both other renewed updated ");
+}
+
+#[test]
+fn resumed_copy_does_not_revive_last_deleted_key() {
+    let (_dir, node) = Node::standalone(&[]);
+    put(&node, "strong.old/lock", "me");
+    let copy = |flags: &[&str]| {
+        node.cli(&[&["bucket", "copy", "strong.old", "strong.new"], flags].concat())
+    };
+    assert_success(&copy(&[]));
+    assert_success(&node.cli(&["delete", "strong.new", "lock"]));
+    for output in [copy(&[]), copy(&[])] {
+        assert_eq!((output.status.code(), status(&node, "strong.new/lock")), (Some(1), 404));
+        assert!(stderr(&output).contains("failed: lock: "), "{}", stderr(&output));
+    }
+    assert_success(&copy(&["--overwrite"]));
+    assert_eq!(status(&node, "strong.new/lock"), 200);
+}
+
+#[test]
+fn copy_checks_repairs_without_monitor_permission() {
+    let (_dir, node) = Node::standalone(&[]);
+    put(&node, "old/key", "apple");
+    let add_user = |arguments: &[&str], token: &str| {
+        let mut command = node.cli_command(&[&["user", "add", "--token"], arguments].concat());
+        command.envs((!token.is_empty()).then_some(("STATOR_TOKEN", token)));
+        assert_success(&run(command)).trim().to_owned()
+    };
+    let root = add_user(&["root", "--grant", "all:*", "--grant", "cluster"], "");
+    let token = add_user(&["ann", "--grant", "all:old", "--grant", "all:new"], &root);
+    let request = Request::get("/v1/members?repairs=true");
+    let members = node.send(&request.header("Authorization", &format!("Bearer {token}"))).json();
+    assert_eq!(members["repairs"], json!({ "pending": [], "unknown": [] }));
+    let mut copy = node.cli_command(&["bucket", "copy", "old", "new"]);
+    copy.env("STATOR_TOKEN", token);
+    let output = run(copy);
+    assert!(output.status.success() && !stderr(&output).contains("hints"), "{}", stderr(&output));
 }
 
 #[test]

@@ -18,7 +18,7 @@ use crate::human;
 use crate::members::{MAX_PAGE_SIZE, page_query};
 use crate::object::{Context, NewObject, ObjectName, RequestOptions, Written, parse_context};
 use crate::outcome::Effect;
-use crate::path::{direct_path, encode};
+use crate::path::{Query, direct_path, encode};
 use crate::problem::Problem;
 use crate::transport::{Call, Client, problem};
 
@@ -153,9 +153,9 @@ impl Client {
                 Problem::from_response(status, &HeaderMap::new(), text.as_bytes(), Effect::Read);
             // The object is too large for a batch.
             if problem.slug == "typed-invalid" {
-                return match self.get_in_pages(name).await {
+                return match self.get_in_pages(name, r).await {
                     Err(ClientError::Problem(problem)) if problem.slug == "wrong-type" => {
-                        self.get_siblings(name).await
+                        self.get_siblings(name, r).await
                     }
                     result => result,
                 };
@@ -166,13 +166,18 @@ impl Client {
     }
 
     /// Reads siblings of any size, since a plain get streams them.
-    async fn get_siblings(&self, name: ObjectName<'_>) -> Result<StoredObject, ClientError> {
+    async fn get_siblings(
+        &self,
+        name: ObjectName<'_>,
+        r: Option<u8>,
+    ) -> Result<StoredObject, ClientError> {
         #[derive(Deserialize)]
         struct Siblings {
             context: Option<Context>,
             siblings: Vec<Version>,
         }
-        let mut call = Call::get(direct_path(name.bucket, name.key));
+        let query = Query::default().with("r", r.map(|r| r.to_string()));
+        let mut call = Call::get(query.append_to(&direct_path(name.bucket, name.key)));
         call.headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
         let response = self.fetch(call).await?;
         let document = serde_json::from_slice(response.body())
@@ -186,10 +191,16 @@ impl Client {
     }
 
     /// Reads a set or map of any size, one page at a time.
-    async fn get_in_pages(&self, name: ObjectName<'_>) -> Result<StoredObject, ClientError> {
+    async fn get_in_pages(
+        &self,
+        name: ObjectName<'_>,
+        r: Option<u8>,
+    ) -> Result<StoredObject, ClientError> {
         let path = direct_path(name.bucket, name.key);
-        let read_page =
-            |after| self.fetch_ok(Call::get(page_query(after, MAX_PAGE_SIZE).append_to(&path)));
+        let read_page = |after| {
+            let query = page_query(after, MAX_PAGE_SIZE).with("r", r.map(|r| r.to_string()));
+            self.fetch_ok(Call::get(query.append_to(&path)))
+        };
         let first_page = read_page(None).await?;
         let mut combined = self.member_page(&first_page)?;
         while combined.next.is_some() {

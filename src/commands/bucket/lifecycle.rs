@@ -39,6 +39,7 @@ pub(super) async fn copy(args: CopyArgs) -> CommandResult {
         jobs: args.jobs.get(),
         follow: args.follow,
         overwrite: args.overwrite,
+        skip_repairs: args.skip_repairs,
         state_file: args.state_file,
         state_dir: state_dir(),
     };

@@ -70,10 +70,17 @@ impl Entry {
         self.expires_at > unix_seconds(now)
     }
 
-    /// Records that `values` are about to be written.
-    pub(super) fn add_intent(&mut self, values: &[StoredValue]) {
-        self.written.extend(values.iter().map(content_hash));
-        self.is_pending = true;
+    /// The entry while `values` are being written, or `None` if the key needs none.
+    pub(super) fn with_intent(entry: Option<&Self>, values: &[StoredValue]) -> Option<Self> {
+        let mut entry = entry.cloned().or_else(|| (!values.is_empty()).then(Self::default))?;
+        entry.written.extend(values.iter().map(content_hash));
+        entry.is_pending = true;
+        Some(entry)
+    }
+
+    /// Makes any state of the source count as new.
+    pub(super) fn without_source(self) -> Self {
+        Self { source: 0, ..self }
     }
 }
 
@@ -137,68 +144,4 @@ pub(super) fn decide(
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Parses words such as `apple@1`: a value, and the time of its write.
-    fn values(text: &str) -> Vec<StoredValue> {
-        let words = text.split_whitespace().filter_map(|word| word.split_once('@'));
-        words
-            .map(|(value, time)| StoredValue {
-                value: value.to_owned().into(),
-                written_at: Some(time.to_owned()),
-                ..StoredValue::default()
-            })
-            .collect()
-    }
-
-    #[test]
-    fn only_own_versions_are_replaced_or_deleted() {
-        use Decision::{Conflict, Delete, Equal, Keep, Replace};
-        let entry = Entry::new(&values("apple@1"), &values("apple@2"));
-        // The decisions with the entry, without it, and with `overwrite`.
-        for (source, target, expected) in [
-            ("apple@1", "apple@2", [Equal, Equal, Equal]),
-            ("pear@3", "apple@2", [Replace, Conflict, Replace]),
-            ("", "apple@2", [Delete, Conflict, Delete]),
-            ("", "apple@3", [Keep, Conflict, Keep]),
-            ("", "apple@2 plum@3", [Conflict, Conflict, Keep]),
-            ("apple@1", "plum@3", [Keep, Conflict, Replace]),
-            ("apple@1", "", [Keep, Replace, Replace]),
-            ("pear@3", "", [Conflict, Replace, Replace]),
-            ("pear@3", "plum@3", [Conflict, Conflict, Replace]),
-        ] {
-            let decisions = [(Some(&entry), false), (None, false), (Some(&entry), true)].map(
-                |(entry, overwrite)| {
-                    decide(entry, &values(source), &values(target), overwrite, UNIX_EPOCH)
-                },
-            );
-            assert_eq!(decisions, expected, "{source:?} to {target:?}");
-        }
-    }
-
-    #[test]
-    fn typed_values_are_finished_but_not_adopted() {
-        let typed = |text: &'static str| {
-            [StoredValue {
-                value: text.into(),
-                content_type: Some(json::MEDIA_TYPE.to_owned()),
-                ..StoredValue::default()
-            }]
-        };
-        let decide = |entry: &Entry, source: &[_], target| {
-            decide(Some(entry), source, &typed(target), false, UNIX_EPOCH)
-        };
-        assert_eq!(
-            decide(&Entry::new(&typed("5"), &typed("5")), &typed("6"), "6"),
-            Decision::Conflict,
-            "each bucket has its own increment"
-        );
-
-        let (mut interrupted, whole) = (Entry::default(), typed(r#"["a","b"]"#));
-        interrupted.add_intent(&whole);
-        assert_eq!(decide(&interrupted, &whole, r#"["a"]"#), Decision::Replace);
-        assert_eq!(decide(&interrupted, &whole, r#"["a","c"]"#), Decision::Conflict);
-        assert_eq!(decide(&interrupted, &[], r#"["a"]"#), Decision::Conflict);
-    }
-}
+mod tests;

@@ -159,8 +159,14 @@ impl Journal {
         self.append(Record::Key(hash(&[key]), entry))
     }
 
-    pub(super) fn clear(&mut self) -> Result<(), Failure> {
-        self.append(Record::Header(self.header.clone()))
+    /// Starts over as if every key had changed in the source. A key that was deleted in the target is then a
+    /// conflict, and is neither revived nor skipped.
+    pub(super) fn forget_sources(&mut self) -> Result<(), Failure> {
+        self.checkpoint = Checkpoint::default();
+        for (key, entry) in std::mem::take(&mut self.entries) {
+            self.append(Record::Key(key, Some(entry.without_source())))?;
+        }
+        Ok(())
     }
 
     fn append(&mut self, record: Record) -> Result<(), Failure> {

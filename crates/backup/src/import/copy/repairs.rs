@@ -1,99 +1,82 @@
 //! Waits until the owners have all acknowledged writes. The feed shows a write that lies in a hint, or that a
 //! returning owner has missed, only after its repair.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use stator_client::human::name_list;
-use stator_client::{Client, ClientError, Detail, MemberDocument, NodeDocument};
+use stator_client::{Client, ClientError, Detail, RepairsDocument};
 use stator_tool::failure::Failure;
 use stator_tool::survey::query_status;
 use tokio::time::{Instant, sleep};
 
 use crate::files;
+use crate::import::store::is_denied;
 use crate::progress::Progress;
 
 const TIMEOUT: Duration = Duration::from_mins(2);
+/// Long enough to detect that a member which doesn't respond is down.
+const UNKNOWN_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const UNCHECKED: &str = "writes that still lie in hints may be missing";
 
-/// Whether a node has neither hints for a running member, nor a replica that differs from a running member's.
-fn is_repaired(node: &NodeDocument, down: &[&MemberDocument]) -> bool {
-    let is_down = |id| down.iter().any(|member| member.id == id);
-    let has_hints = node.counting_hints
-        || node.hints.iter().any(|hints| hints.objects > 0 && !is_down(&*hints.id));
-    let is_behind = node
-        .under_replicated
-        .iter()
-        .flatten()
-        .any(|partition| partition.in_sync.len() + down.len() < partition.wanted as usize);
-    !has_hints && !is_behind && node.silent_shards == 0
-}
-
-/// Returns once each node has been seen without pending repairs.
+/// Returns once each running member has been seen without pending repairs.
 pub(super) async fn wait(client: &Client, progress: &impl Progress) -> Result<(), Failure> {
-    let (deadline, mut repaired, mut has_noted) =
-        (Instant::now() + TIMEOUT, BTreeSet::new(), false);
+    let (started, mut remaining) = (Instant::now(), None);
     loop {
-        let survey = match files::retry(|| query_status(client, Detail::Sums)).await {
-            Err(ClientError::Problem(problem)) if problem.status == 403 => {
-                progress
-                    .warn(&format!("{UNCHECKED}: checking that requires the monitor permission"));
-                return Ok(());
-            }
-            survey => survey?,
+        let is_first = remaining.is_none();
+        if let Some(repairs) = files::retry(|| client.repairs()).await? {
+            narrow(&mut remaining, repairs);
+        }
+        // The node is too old, or can't reach its peers' HTTP ports.
+        if remaining.as_ref().is_none_or(|repairs| !repairs.unknown.is_empty())
+            && let Some(repairs) = query_members(client).await?
+        {
+            narrow(&mut remaining, repairs);
+        }
+        let Some(RepairsDocument { pending, unknown, .. }) = &remaining else {
+            return Err(unchecked("older nodes show them only with the monitor permission"));
         };
-        let down: Vec<_> = survey
-            .cluster
-            .members
-            .iter()
-            .filter(|member| member.is_down() || member.is_removed())
-            .collect();
-        repaired.extend(
-            survey.responses().filter(|node| is_repaired(node, &down)).map(|node| node.id.clone()),
-        );
-        let pending: Vec<_> = survey
-            .nodes
-            .iter()
-            .filter(|node| {
-                (node.member.is_up() || node.member.is_leaving())
-                    && !repaired.contains(&node.member.id)
-            })
-            .collect();
-        let names = name_list(pending.iter().map(|node| &node.member.name));
-        if pending.iter().all(|node| node.response.is_err()) {
-            if !pending.is_empty() {
-                progress.warn(&format!("{UNCHECKED}: {names} can't be queried from here"));
-            }
+        let names = name_list(pending.iter().chain(unknown));
+        if names.is_empty() {
             return Ok(());
         }
-        if Instant::now() >= deadline {
-            return Err(Failure::new(format!(
-                "the copy is not complete, since repairs are pending on {names}"
-            ))
-            .with_advice("wait for `stator verify`, and run the copy again"));
+        if pending.is_empty() && started.elapsed() >= UNKNOWN_TIMEOUT {
+            return Err(unchecked(&format!("{names} can't be queried over HTTP")));
         }
-        if !std::mem::replace(&mut has_noted, true) {
+        if started.elapsed() >= TIMEOUT {
+            let message = format!("the copy is not complete, since repairs are pending on {names}");
+            return Err(Failure::new(message)
+                .with_advice("wait for `stator verify`, and run the copy again"));
+        }
+        if is_first {
             progress.note(&format!("waiting for hints and repairs on {names}"));
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use serde_json::{Value, from_value, json};
+fn unchecked(reason: &str) -> Failure {
+    Failure::new(format!("the copy may lack writes that still lie in hints: {reason}"))
+        .with_advice("once `stator verify` succeeds, run the copy again with --skip-repairs")
+}
 
-    use super::*;
+/// Returns `None` if the user may not do this.
+async fn query_members(client: &Client) -> Result<Option<RepairsDocument>, ClientError> {
+    let survey = match files::retry(|| query_status(client, Detail::Sums)).await {
+        Err(error) if is_denied(&error) => return Ok(None),
+        survey => survey?,
+    };
+    let reports = survey.nodes.iter().map(|node| node.response.as_ref().ok());
+    Ok(Some(RepairsDocument::new(&survey.cluster.members, reports)))
+}
 
-    #[test]
-    fn only_repairs_of_running_members_are_awaited() {
-        let n3: MemberDocument =
-            from_value(json!({"name": "n3", "id": "3", "state": "down"})).expect("a member");
-        let hints = json!({"name": "n1", "id": "1", "hints": [{"for": "n3", "id": "3", "objects": 1, "bytes": 1}]});
-        let behind = json!({"name": "n1", "id": "1", "under_replicated": [{"partition": 0, "in_sync": ["n1", "n2"], "wanted": 3}]});
-        for node in [hints, behind].map(|node: Value| from_value(node).expect("a report")) {
-            assert_eq!((is_repaired(&node, &[]), is_repaired(&node, &[&n3])), (false, true));
-        }
+/// Drops the members that were once seen without repairs. Under load, all of them may never be so at once.
+fn narrow(remaining: &mut Option<RepairsDocument>, mut latest: RepairsDocument) {
+    if let Some(RepairsDocument { pending, unknown, .. }) = remaining {
+        let is_left = |name: &String| pending.contains(name) || unknown.contains(name);
+        latest.pending.retain(is_left);
+        latest.unknown.retain(is_left);
+        // A member that one way of querying can't reach still has the repairs that the other has found.
+        latest.pending.extend(latest.unknown.extract_if(.., |name| pending.contains(name)));
     }
+    *remaining = Some(latest);
 }

@@ -39,6 +39,8 @@ pub struct BucketCopy {
     pub follow: bool,
     /// Whether the source's values also replace versions that the copy has not written.
     pub overwrite: bool,
+    /// Whether to finish without waiting for hints and repairs.
+    pub skip_repairs: bool,
     /// The journal's file. By default, it is in `state_dir`.
     pub state_file: Option<PathBuf>,
     pub state_dir: Option<PathBuf>,
@@ -125,7 +127,8 @@ impl<'a, P: Progress> Session<'a, P> {
         let drops = [&source, &target].map(|bucket| number(bucket, "drops"));
         let mut journal = copy.open_journal(drops, progress).await?;
         if copy.is_target_empty().await? == Some(true) {
-            journal.clear()?;
+            // Either the application has deleted the last key, or somebody wants a fresh copy.
+            journal.forget_sources()?;
         } else if copy.overwrite || journal.checkpoint.position.is_none() {
             (journal.checkpoint.position, journal.checkpoint.needs_listing) = (None, true);
         } else {
@@ -174,7 +177,7 @@ impl<'a, P: Progress> Session<'a, P> {
     /// Applies all changes so far. The inner error says that some may be out of reach. A thorough pass
     /// also waits for repairs, and carries over the tokens of deleted strong keys, which the feed omits.
     pub(super) async fn pass(&mut self, is_thorough: bool) -> Result<Result<(), Failure>, Failure> {
-        if is_thorough {
+        if is_thorough && !self.copy.skip_repairs {
             // Read first, so that the nodes log the repairs.
             self.read_feed().await?;
             if let Err(pending) = repairs::wait(&self.copy.client, self.progress).await {
@@ -351,13 +354,9 @@ impl<'a, P: Progress> Session<'a, P> {
             tokens.raise_above_seen(&copy.client).await;
         }
         for change in &changes {
-            let has_values = !change.object.values.is_empty();
-            let Some(mut intent) = change.entry.clone().or_else(|| has_values.then(Entry::default))
-            else {
-                continue;
-            };
-            intent.add_intent(&change.object.values);
-            self.journal.set(&change.key, Some(intent))?;
+            if let Some(intent) = Entry::with_intent(change.entry.as_ref(), &change.object.values) {
+                self.journal.set(&change.key, Some(intent))?;
+            }
         }
         self.batch_bytes = 0;
         self.journal.sync().map(|()| changes)

@@ -1,0 +1,173 @@
+use super::*;
+
+/// Parses words such as `apple@1`: a value, and the time of its write.
+fn values(text: &str) -> Vec<StoredValue> {
+    let words = text.split_whitespace().filter_map(|word| word.split_once('@'));
+    words
+        .map(|(value, time)| StoredValue {
+            value: value.to_owned().into(),
+            written_at: Some(time.to_owned()),
+            ..StoredValue::default()
+        })
+        .collect()
+}
+
+#[test]
+fn only_own_versions_are_replaced_or_deleted() {
+    use Decision::{Conflict, Delete, Equal, Keep, Replace};
+    let entry = Entry::new(&values("apple@1"), &values("apple@2"));
+    // The decisions with the entry, without it, and with `overwrite`.
+    for (source, target, expected) in [
+        ("apple@1", "apple@2", [Equal, Equal, Equal]),
+        ("pear@3", "apple@2", [Replace, Conflict, Replace]),
+        ("", "apple@2", [Delete, Conflict, Delete]),
+        ("", "apple@3", [Keep, Conflict, Keep]),
+        ("", "apple@2 plum@3", [Conflict, Conflict, Keep]),
+        ("apple@1", "plum@3", [Keep, Conflict, Replace]),
+        ("apple@1", "", [Keep, Replace, Replace]),
+        ("pear@3", "", [Conflict, Replace, Replace]),
+        ("pear@3", "plum@3", [Conflict, Conflict, Replace]),
+    ] {
+        let decisions = [(Some(&entry), false), (None, false), (Some(&entry), true)].map(
+            |(entry, overwrite)| {
+                decide(entry, &values(source), &values(target), overwrite, UNIX_EPOCH)
+            },
+        );
+        assert_eq!(decisions, expected, "{source:?} to {target:?}");
+    }
+}
+
+#[test]
+fn typed_values_are_finished_but_not_adopted() {
+    let typed = |text: &'static str| {
+        [StoredValue {
+            value: text.into(),
+            content_type: Some(json::MEDIA_TYPE.to_owned()),
+            ..StoredValue::default()
+        }]
+    };
+    let decide = |entry: &Entry, source: &[_], target| {
+        decide(Some(entry), source, &typed(target), false, UNIX_EPOCH)
+    };
+    assert_eq!(
+        decide(&Entry::new(&typed("5"), &typed("5")), &typed("6"), "6"),
+        Decision::Conflict,
+        "each bucket has its own increment"
+    );
+
+    let whole = typed(r#"["a","b"]"#);
+    let interrupted = Entry::with_intent(None, &whole).expect("there is a value");
+    assert_eq!(decide(&interrupted, &whole, r#"["a"]"#), Decision::Replace);
+    assert_eq!(decide(&interrupted, &whole, r#"["a","c"]"#), Decision::Conflict);
+    assert_eq!(decide(&interrupted, &[], r#"["a"]"#), Decision::Conflict);
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    PutSource,
+    DeleteSource,
+    PutTarget,
+    DeleteTarget,
+    Copy,
+    DieBeforeWrite,
+    DieAfterWrite,
+    /// A new run, which may find the target empty.
+    Resume,
+    LoseJournal,
+}
+
+/// One key in both buckets, and the facts that the copy can't see.
+#[derive(Clone, Default)]
+struct Model {
+    source: Vec<StoredValue>,
+    target: Vec<StoredValue>,
+    entry: Option<Entry>,
+    /// The source's state when the application deleted its finished copy.
+    deleted: Option<Vec<StoredValue>>,
+    /// The source's state at the last finished copy.
+    copied: Option<Vec<StoredValue>>,
+    history: Vec<Step>,
+}
+
+impl Model {
+    fn step(&mut self, step: Step) {
+        self.history.push(step);
+        let now = self.history.len();
+        match step {
+            Step::PutSource => self.source = values(&format!("source{now}@{now}")),
+            Step::DeleteSource => self.source.clear(),
+            Step::PutTarget => self.target = values(&format!("application{now}@{now}")),
+            Step::DeleteTarget => {
+                self.target.clear();
+                self.deleted = self.copied.clone().filter(|copied| !copied.is_empty());
+            }
+            Step::Copy | Step::DieBeforeWrite | Step::DieAfterWrite => self.copy(step),
+            Step::Resume if self.target.is_empty() => {
+                self.entry = self.entry.take().map(Entry::without_source);
+            }
+            Step::Resume => {}
+            Step::LoseJournal => (self.entry, self.copied, self.deleted) = (None, None, None),
+        }
+    }
+
+    fn copy(&mut self, step: Step) {
+        let (history, old_entry) = (&self.history, self.entry.clone());
+        self.entry = Entry::with_intent(old_entry.as_ref(), &self.source);
+        if step == Step::DieBeforeWrite {
+            return;
+        }
+        let decision = decide(old_entry.as_ref(), &self.source, &self.target, false, UNIX_EPOCH);
+        if matches!(decision, Decision::Replace | Decision::Delete) {
+            let is_foreign = |value: &StoredValue| value.value.starts_with(b"application");
+            assert!(!self.target.iter().any(is_foreign), "a write was lost: {history:?}");
+            assert_ne!(
+                self.deleted.as_ref(),
+                Some(&self.source),
+                "a delete was undone: {history:?}"
+            );
+            let written_at = Some(format!("copied at {}", history.len()));
+            let write = |value: &StoredValue| StoredValue {
+                written_at: written_at.clone(),
+                ..value.clone()
+            };
+            (self.target, self.copied) = (self.source.iter().map(write).collect(), None);
+        }
+        let is_undisturbed = !history
+            .iter()
+            .any(|step| matches!(step, Step::PutTarget | Step::DeleteTarget | Step::LoseJournal));
+        let is_applied = !matches!(decision, Decision::Keep | Decision::Conflict);
+        assert!(is_applied || !is_undisturbed, "{decision:?} without another writer: {history:?}");
+        if step == Step::Copy && is_applied {
+            self.entry = Some(Entry::new(&self.source, &self.target));
+            self.copied = Some(self.source.clone());
+        } else if step == Step::Copy {
+            self.entry = old_entry;
+        }
+    }
+
+    fn explore(&self, depth: usize) {
+        use Step::*;
+        let steps = [
+            PutSource,
+            DeleteSource,
+            PutTarget,
+            DeleteTarget,
+            Copy,
+            DieBeforeWrite,
+            DieAfterWrite,
+            Resume,
+            LoseJournal,
+        ];
+        for step in steps.into_iter().filter(|step| depth > 0 && self.history.last() != Some(step))
+        {
+            let mut next = self.clone();
+            next.step(step);
+            next.explore(depth - 1);
+        }
+    }
+}
+
+#[test]
+fn no_order_of_writes_and_crashes_undoes_an_application_write() {
+    Model::default().explore(6);
+}
