@@ -51,6 +51,8 @@ fn fill(node: &Node) -> String {
         "put reused old v",
         "bucket drop reused --yes",
         "put reused new v",
+        "put emptied key v",
+        "delete emptied key",
     ] {
         ok(node, line);
     }
@@ -149,13 +151,13 @@ fn first_users_are_not_restored_while_member_is_down() {
     let (dir, lost) = start(&[]);
     ok(&lost, "put carts mia apple");
     ok(&lost, "user add ann --token");
-    let (target, mut cluster) = (back_up(&dir, &lost), Cluster::three());
-    cluster.nodes[2].kill();
-    cluster.wait_down(0, "n3");
+    let (target, cluster) = (back_up(&dir, &lost), Cluster::three());
+    // Unlike a dead node, a frozen one is not suspected at once.
+    cluster.nodes[2].freeze();
     let output = cluster.nodes[0].cli(&["restore", &target]);
     assert_eq!(output.status.code(), Some(1));
     assert!(stderr(&output).contains("n3 is down"), "{}", stderr(&output));
-    assert_eq!(cluster.nodes[0].send(&Request::get("/v1/kv/carts/mia")).status, 404);
+    assert_eq!(cluster.nodes[0].send(&Request::get("/v1/kv/carts/mia?timeout=10s")).status, 404);
 }
 
 #[test]

@@ -3,18 +3,24 @@
 //! A cluster without users gets them before the objects. One that has users gets them last, because the user
 //! who runs the restore may lose permissions.
 
+use std::time::Duration;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use stator_backup::Backup;
 use stator_client::human::name_list;
-use stator_client::{BackupSettings, Client, ClientError, Credentials, UserChanges};
+use stator_client::{
+    BackupSettings, Client, ClientError, Credentials, MemberDocument, UserChanges,
+};
 use stator_core::access::{Access, UserName};
 use stator_wire::proto::decode_access;
+use tokio::time::{Instant, sleep};
 
 use crate::failure::Failure;
 
 /// Writes the objects into a cluster that had no users, since the command may have no other credentials.
 const TEMPORARY_USER: &str = "stator-restore.temporary";
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) struct Users {
     settings: BackupSettings,
@@ -36,6 +42,10 @@ impl Users {
 
     /// Restores the users now if the cluster has none. Returns the credentials to continue with.
     pub(super) async fn protect(&self, client: &Client) -> Result<Option<Credentials>, Failure> {
+        if self.current.users().any(|(name, _)| name.as_str() == TEMPORARY_USER) {
+            // An earlier attempt may have failed because a member had missed the users.
+            require_all_members(client).await?;
+        }
         if self.current.is_enforced() || !self.merged.is_enforced() {
             return Ok(None);
         }
@@ -50,6 +60,7 @@ impl Users {
         anstream::eprintln!(
             "note: the cluster requires a sign-in from now on; to repeat this restore, use --user operator, or an administrator from the backup"
         );
+        require_all_members(&client).await?;
         Ok(Some(credentials))
     }
 
@@ -96,16 +107,28 @@ impl Users {
     }
 }
 
-/// A node that misses the first users would serve anybody for a moment when it returns.
+/// Waits until each member has exchanged heartbeats since the call, since one may have failed without being suspected
+/// yet. A node that misses the first users would serve anybody for a moment when it returns.
 async fn require_all_members(client: &Client) -> Result<(), Failure> {
-    let members = client.cluster().await?.members;
-    match members.iter().find(|member| member.is_down()) {
-        None => Ok(()),
-        Some(member) => Err(Failure::new(format!(
-            "{} is down and can't get the backup's users, so nothing was restored",
-            member.name
-        ))
-        .with_advice("start it or remove it, and repeat the restore")),
+    let started = Instant::now();
+    loop {
+        let elapsed = started.elapsed();
+        let members = client.cluster().await?.members;
+        if let Some(member) = members.iter().find(|member| member.is_down()) {
+            return Err(Failure::new(format!(
+                "{} is down and can't get the backup's users, so no object was restored",
+                member.name
+            ))
+            .with_advice("start it or remove it, and repeat the restore"));
+        }
+        let is_in_contact = |member: &MemberDocument| {
+            member.phi < MemberDocument::SILENT_PHI
+                && member.silent_ms.is_none_or(|silence| Duration::from_millis(silence) <= elapsed)
+        };
+        if members.iter().filter(|member| member.is_up()).all(is_in_contact) {
+            return Ok(());
+        }
+        sleep(POLL_INTERVAL).await;
     }
 }
 

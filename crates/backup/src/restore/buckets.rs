@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use serde_json::Value;
-use stator_client::{BucketDocument, BucketSettings, Client, Detail};
+use stator_client::{BucketDocument, BucketSettings, Client, ClientError, Detail};
 use stator_core::lifecycle::Databases;
 use stator_core::protocol::collect::CollectRound;
 use stator_core::quote::shell_word;
@@ -99,6 +99,9 @@ pub async fn prepare(
         };
         let settings = bucket.settings(overrides, &mut differences.warnings);
         if settings.is_empty() {
+            if !properties::exists(&current) && restore.dry_run.is_none() {
+                differences.warnings.extend(create_with_defaults(&restore.client, name).await);
+            }
             continue;
         }
         let description = format!("{} to {}", format_key(name), properties::arguments(&settings));
@@ -123,6 +126,19 @@ pub async fn prepare(
         raise_versions(&restore.client, backup, &mut differences).await?;
     }
     Ok(differences)
+}
+
+/// Creates a bucket that may have no objects. Returns a warning if that fails.
+async fn create_with_defaults(client: &Client, name: &[u8]) -> Option<String> {
+    let settings = BucketSettings::new();
+    match files::retry(|| client.set_bucket(name, &settings)).await {
+        // Such a restore needs no `admin` permission, since the first write creates the bucket.
+        Err(ClientError::Problem(problem)) if problem.status == 403 => None,
+        Err(error) => {
+            Some(format!("{} is only created if it has objects: {error}", format_key(name)))
+        }
+        Ok(_) => None,
+    }
 }
 
 /// A bucket that is about to receive objects.
@@ -244,6 +260,9 @@ async fn raise_versions(
                 "start all nodes and restore again, or name only buckets that are not strong",
             )
         };
+        if let (true, Err(reason)) = (node.member.is_down(), &node.response) {
+            return Err(prepare_error(reason.clone()));
+        }
         let result = versions::raise(client, &node.member, wanted.min(limit)).await;
         result.map_err(|error| prepare_error(error.to_string()))?;
     }
