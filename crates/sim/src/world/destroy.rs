@@ -178,13 +178,16 @@ impl World {
         self.lost_partitions.insert((node, partition), loss);
     }
 
-    /// Temporarily fills a disk up to its reserve.
+    /// Temporarily fills a disk up to its reserve, or so far that it also refuses repairs.
     pub(super) fn fill_disk(&mut self, node: usize) -> bool {
         if !self.nodes[node].is_up() || self.nodes[node].disk_reserved {
             return false;
         }
         self.nodes[node].disk_reserved = true;
-        self.broadcast_to_shards(node, &Input::Disk(DiskLevel::Reserve));
+        // Only the life `all` has sessions.
+        let is_critical = self.sessions.is_some() && self.rng.roll(Chance::percent(40));
+        let level = if is_critical { DiskLevel::Critical } else { DiskLevel::Reserve };
+        self.broadcast_to_shards(node, &Input::Disk(level));
         let duration = self.rng.exponential(Duration::from_secs(20));
         self.schedule(duration, Event::Recover(node));
         true
