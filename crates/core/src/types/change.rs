@@ -100,7 +100,9 @@ impl Change {
     pub fn check_tally(&self, since: WallTime) -> Result<(), TypeError> {
         let max_skew = DEDUP_RETENTION.saturating_sub(RETRY_WINDOW);
         let may_include_run = |entry: &Entry| {
-            matches!(entry.cell, Cell::Register(_)) && entry.stamp.wall().after(max_skew) >= since
+            // A delete of that value can't record the run either.
+            matches!(entry.cell, Cell::Register(_) | Cell::Cleared { .. })
+                && entry.stamp.wall().after(max_skew) >= since
         };
         let mut entries = self.seen.iter().flat_map(|seen| seen.state.entries());
         if entries.any(may_include_run) && self.continues_unseen_run() {

@@ -98,6 +98,26 @@ fn tally_does_not_count_twice_in_restored_counter() {
 }
 
 #[test]
+fn tally_does_not_resurrect_restored_total() {
+    run_drill(3, 8, |drill| {
+        let removal = Update::Fields([("field".into(), None)].into());
+        let deletes = [
+            ("counter", Mutation::Delete),
+            ("map", Mutation::Delete),
+            ("field", Mutation::Update(removal, Expiry::Never)),
+        ];
+        for (name, delete) in deletes {
+            let shape = |update| if name == "counter" { update } else { in_field(update) };
+            let (key, next) = (key("default", name), shape(tally(drill, 41, 41)));
+            drill.update(0, &key, shape(Update::Set(Document::Counter(40.into()))), Expiry::Never);
+            drill.write(0, &key, delete).expect("deleted");
+            drill.wait(90);
+            assert!(drill.write(1, &key, Mutation::Update(next, Expiry::Never)).is_err(), "{name}");
+        }
+    });
+}
+
+#[test]
 fn tally_crosses_split_if_counter_was_set_long_before() {
     run_drill(3, 8, |drill| {
         let key = key("default", "stock");
