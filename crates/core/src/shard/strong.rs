@@ -22,16 +22,14 @@ use crate::coordinator::RequestInfo;
 use crate::identity::NodeId;
 use crate::object::{Ballot, ObjectKey, WriteId};
 use crate::peers::RequestKind;
-use crate::protocol::effect::{DiskLevel, Effect, Timer};
+use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::message::{RequestId, ShardMessage};
 use crate::protocol::request::{RequestError, StrongOutcome, StrongRequest};
 use crate::random::Random;
 use crate::ring::transfer::Epoch;
 use crate::ring::view::View;
 use crate::step::{Event, StepContext};
-use crate::strong::{
-    self, Acceptor, Change, Outgoing, PaxosResponse, Proposer, Request, Step, Work,
-};
+use crate::strong::{self, Acceptor, Outgoing, PaxosResponse, Proposer, Request, Step, Work};
 use crate::time::{Deadline, Instant, Now};
 use crate::token::Partition;
 
@@ -147,14 +145,10 @@ impl StrongKeys {
         if let Err(inactive) = host.view().lifecycles.check(&call.key) {
             return call.reply(Err(inactive.into()), host);
         }
-        if let Work::Write(write) = &mut work {
-            if write.id == WriteId::default() {
-                write.id = self.random_write_id();
-            }
-            let needs_space = !matches!(write.change, Change::Delete | Change::Expire(_));
-            if needs_space && host.cx().disk >= DiskLevel::Reserve {
-                return call.reply(Err(RequestError::DiskReserve), host);
-            }
+        if let Work::Write(write) = &mut work
+            && write.id == WriteId::default()
+        {
+            write.id = self.random_write_id();
         }
         host.cx().set_timer(info.deadline.at(), Timer::Deadline(info.id));
         let may_fast_read = work == Work::Read && origin.is_client();

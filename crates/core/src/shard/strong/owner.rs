@@ -17,10 +17,12 @@ use crate::ring::transfer::Epoch;
 use crate::ring::view::View;
 use crate::shard::partition_of;
 use crate::step::StepContext;
-use crate::strong::{self, Acceptor, AcceptorAction, PaxosResponse};
+use crate::strong::{self, Acceptor, AcceptorAction, EncodedStrong, PaxosResponse};
 use crate::token::Partition;
 
 const CEILING_PREFIX: &[u8] = b"ceiling/";
+/// The largest state that a node with a critically full disk writes again under a new ballot.
+const MAX_REWRITE_BYTES: usize = 4096;
 
 /// The return address of a Paxos request.
 #[derive(Clone, Copy, Debug)]
@@ -76,10 +78,10 @@ impl StrongKeys {
             // The copied state may have been collected since it was read (rule 13).
             return;
         }
-        if disk == DiskLevel::Critical && carries_value(&incoming.body) {
+        let Ok(current) = replica.read_strong(&incoming.key, store, out) else { return };
+        if disk == DiskLevel::Critical && needs_space(&incoming.body, &current.newest) {
             return;
         }
-        let Ok(current) = replica.read_strong(&incoming.key, store, out) else { return };
         let store_key = incoming.key.store_key();
         let ticket = match self.acceptor.on_request(
             store_key.as_bytes(),
@@ -207,8 +209,13 @@ fn required_round(body: &strong::PaxosRequest, current: CollectRound) -> Collect
     if is_far_ahead { CollectRound(ballot.round - 1) } else { CollectRound::default() }
 }
 
-fn carries_value(body: &strong::PaxosRequest) -> bool {
-    matches!(body, strong::PaxosRequest::Accept { state, .. } if state.decode().is_ok_and(|state| state.value().is_some()))
+/// Whether a request would store a value. A new ballot for a small, unchanged one doesn't count: reads and moves
+/// need that during a ring change, which may be the node's only way to gain space.
+fn needs_space(body: &strong::PaxosRequest, current: &EncodedStrong) -> bool {
+    let strong::PaxosRequest::Accept { state, .. } = body else { return false };
+    let is_small_rewrite =
+        state.encoded().as_bytes().len() <= MAX_REWRITE_BYTES && state.is_visibly_equal(current);
+    !is_small_rewrite && state.decode().is_ok_and(|state| state.value().is_some())
 }
 
 fn ceiling_key(shard: u8) -> Bytes {

@@ -3,14 +3,14 @@
 //! The preferred proposer is the first responsive owner, so that usually only one node proposes. A node that
 //! can't reach a majority of the owners refuses a forwarded request, and the next node is tried. A request
 //! can therefore succeed even if the client's node can't reach a majority. Slow reads are hedged to the next
-//! node, but writes never are.
+//! node, but writes never are. A node whose disk is nearly full leaves new values to another proposer.
 
 use super::{Call, Executor, Host, PendingRequest, StrongKeys, majority, voters};
 use crate::collections::{NodeSet, Nodes};
 use crate::feature::Feature;
 use crate::identity::NodeId;
 use crate::object::{ConflictRule, Content, ObjectKey, Value};
-use crate::protocol::effect::Timer;
+use crate::protocol::effect::{DiskLevel, Timer};
 use crate::protocol::message::{RequestId, ShardMessage};
 use crate::protocol::request::{RequestError, StrongOutcome, StrongRequest};
 use crate::ring::view::View;
@@ -67,6 +67,10 @@ impl StrongKeys {
                 }
             }
         }
+        let is_full = cx.disk >= DiskLevel::Reserve && needs_space(&work);
+        if is_full && !attempts.nodes.contains(&cx.view.me) {
+            attempts.nodes.push(cx.view.me);
+        }
         let next = call.origin.is_client().then(|| next_proposer(key, &attempts.nodes, &cx));
         let to = if let Some(to) = next.flatten().filter(|&node| node != cx.view.me) {
             let message = ShardMessage::ForwardStrong {
@@ -87,6 +91,8 @@ impl StrongKeys {
             }
             attempts.nodes.push(to);
             to
+        } else if is_full {
+            return call.reply(Err(RequestError::DiskReserve), host);
         } else {
             let majority = local_majority(&call, &cx);
             if majority.is_met() {
@@ -219,6 +225,10 @@ impl StrongKeys {
             result => self.finish(id, result, host),
         }
     }
+}
+
+const fn needs_space(work: &Work) -> bool {
+    matches!(work, Work::Write(write) if !matches!(write.change, Change::Delete | Change::Expire(_)))
 }
 
 /// The value written by `work`, if it is a put. The proposer can omit this value from its response.

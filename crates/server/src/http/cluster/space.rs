@@ -17,8 +17,7 @@ pub(in crate::http) async fn warnings(api: &ApiState, plan: &Plan) -> Result<Vec
     }
     let replica_bytes = replica_bytes(api).await;
     let warn = |(member, disk): &(MemberStatus, DiskDocument)| {
-        let is_full =
-            disk.free_bytes < disk.reserve_bytes && plan.ring.members.contains_key(&member.id);
+        let is_full = disk.free_bytes < disk.reserve_bytes;
         shortfall(plan, member, disk, replica_bytes).or_else(|| {
             is_full.then(|| format!(
                 "{} is nearly full. If it can't store the writes that it has missed, the change waits until it has a larger disk",

@@ -279,6 +279,22 @@ fn node_with_full_disk_can_be_replaced() {
     });
 }
 
+/// During a move, a strong read makes a majority of the old owners accept the value again.
+#[test]
+fn strong_keys_stay_readable_while_full_majority_is_replaced() {
+    run_drill(3, 8, |drill| {
+        let keys = fill(drill);
+        drill.wait(5);
+        for full in [1, 2] {
+            drill.world.broadcast_to_shards(full, &Input::Disk(DiskLevel::Critical));
+        }
+        start_replacing(drill, 2);
+        assert!(keys.iter().all(|key| drill.get(0, key).as_deref() == Ok("apple")));
+        drill.wait(60);
+        assert_settled_with(drill, &keys);
+    });
+}
+
 #[test]
 fn join_relieves_full_disk() {
     run_drill(3, 8, |drill| {
