@@ -46,7 +46,15 @@ pub(super) async fn run(StatusArgs { watch, all, connection }: StatusArgs) -> Co
             legacy::find(&client)
         );
         // Without the node's prediction, the health is estimated from the reports.
-        let (survey, availability) = (survey?, availability.unwrap_or_default());
+        let (survey, mut availability) = (survey?, availability.unwrap_or_default());
+        if let Some(status) = availability.as_mut().filter(|status| status.broken_links.is_empty())
+        {
+            // The node may be unable to query members that this command reaches.
+            let silent_peers = survey.nodes.iter().map(|SurveyEntry { member, response }| {
+                (member, response.as_ref().map_or(&[][..], |report| &report.silent_peers))
+            });
+            status.find_broken_links(&silent_peers.collect::<Vec<_>>());
+        }
         let cancelled_version = client.cancelled_version().await.unwrap_or_default();
         let is_cancelling = availability.as_ref().is_some_and(|status| status.is_cancelling);
         let faults = machines::faults(&survey, is_cancelling || cancelled_version.is_some());

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::HealthState;
+use super::{HealthState, MemberDocument};
 use crate::error::ClientError;
 use crate::human::name_list;
 use crate::transport::{Call, Client};
@@ -36,6 +36,9 @@ pub struct AvailabilityDocument {
     /// Up to ten running members that can't reach other running members.
     #[serde(default)]
     pub broken_links: Vec<BrokenLinkDocument>,
+    /// Up to ten running members that the node could not query, and assumes to be intact.
+    #[serde(default)]
+    pub unqueried: Vec<String>,
 }
 
 /// A member that has lost contact with peers that the queried node considers up.
@@ -50,6 +53,20 @@ pub struct BrokenLinkDocument {
 }
 
 impl AvailabilityDocument {
+    /// The maximum length of each list of names.
+    pub const MAX_NAMED: usize = 10;
+
+    /// Sets [`Self::broken_links`] from each member's [silent peers](crate::NodeReport::silent_peers).
+    pub fn find_broken_links(&mut self, members: &[(&MemberDocument, &[String])]) {
+        let running = || members.iter().filter(|(member, _)| member.is_up() || member.is_leaving());
+        let link = |(member, silent): &(&MemberDocument, &[String])| {
+            let peers = running().filter(|(peer, _)| silent.contains(&peer.id));
+            let peers: Vec<String> = peers.map(|(peer, _)| peer.name.clone()).collect();
+            (!peers.is_empty()).then(|| BrokenLinkDocument { node: member.name.clone(), peers })
+        };
+        self.broken_links = running().filter_map(link).take(Self::MAX_NAMED).collect();
+    }
+
     /// The best state that the cluster can be in, and a sentence that says which requests work.
     pub(super) fn describe(&self, has_space: bool) -> (HealthState, String) {
         let share = |count: u32| format!("{count} of {} partitions", self.partitions);
@@ -69,7 +86,7 @@ impl AvailabilityDocument {
         }
         if self.strong_unwritable > self.without_majority {
             others.push(format!(
-                "new values of strong keys in up to {}",
+                "new values of strong keys in up to {}, and for some reads of them",
                 share(self.strong_unwritable)
             ));
         }

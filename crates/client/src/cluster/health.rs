@@ -191,10 +191,24 @@ impl Assessment<'_> {
     /// The cluster's state, and what still works.
     fn state(&self) -> (HealthState, String) {
         let Some(availability) = self.availability else { return self.estimate() };
-        match availability.describe(self.has_space() || self.down().next().is_some()) {
-            (HealthState::Healthy, works) if !self.is_healthy() => (HealthState::Degraded, works),
-            state => state,
+        let (state, works) =
+            availability.describe(self.has_space() || self.down().next().is_some());
+        if state == HealthState::Healthy && self.is_healthy() {
+            return (state, works);
         }
+        let state = if state == HealthState::Healthy { HealthState::Degraded } else { state };
+        if availability.unqueried.is_empty() || state == HealthState::Failing {
+            return (state, works);
+        }
+        // This client may have reports that the queried node could not get.
+        if let failing @ (HealthState::Failing, _) = self.estimate() {
+            return failing;
+        }
+        let names = join_names(availability.unqueried.iter().cloned());
+        (
+            state,
+            format!("{works}, as far as the queried node can tell: it gets no report from {names}"),
+        )
     }
 
     fn is_healthy(&self) -> bool {

@@ -51,7 +51,12 @@ impl Availability<'_> {
         if bucket.is_strong() {
             return self.has_majority(&placement, partition, accepts);
         }
-        has_write_quorum(&placement, partition, &self.view.bucket(bucket), accepts)
+        let properties = self.view.bucket(bucket);
+        // A full primary passes its own clients' puts only to another primary.
+        let primaries = placement.read_ring.primaries(partition, properties.fixed.n);
+        let running: Vec<_> = primaries.iter().filter(|&&node| self.is_up(node)).collect();
+        !matches!(running[..], [only] if self.full.contains(only))
+            && has_write_quorum(&placement, partition, &properties, accepts)
     }
 
     fn has_majority(

@@ -275,17 +275,18 @@ fn quarantined_objects_degrade_cluster() {
 #[test]
 fn broken_links_are_named_once() {
     let (cluster, node) = (cluster(&["up", "up", "up"], 2, 1, 0), node());
-    let link = |node: &str, peers: &[&str]| BrokenLinkDocument {
-        node: node.to_owned(),
-        peers: peers.iter().map(|&peer| peer.to_owned()).collect(),
-    };
-    let broken_links = vec![link("n1", &["n2"]), link("n2", &["n1", "n3"]), link("n3", &["n2"])];
-    let availability = AvailabilityDocument { broken_links, ..AvailabilityDocument::default() };
+    let ([n1, n2, n3], mut availability) =
+        (["n1", "n2", "n3"].map(str::to_owned), AvailabilityDocument::default());
+    let silent = [vec![n2.clone()], vec![n1, n3.clone()], vec![n2]];
+    let members = cluster.members.iter().zip(silent.iter().map(Vec::as_slice));
+    availability.find_broken_links(&members.collect::<Vec<_>>());
+    availability.unqueried = vec![n3];
     let health = Health::with_availability(&cluster, [Ok(&node); 3], Some(&availability), None);
     assert_eq!(
         (health.state, &*health.what),
         (HealthState::Degraded, "n2 has no contact with n1 and n3")
     );
+    assert!(health.works.ends_with("can tell: it gets no report from n3"), "{health}");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use stator_client::{AvailabilityDocument, BrokenLinkDocument, NodeDocument};
+use stator_client::{AvailabilityDocument, NodeDocument};
 use stator_core::coordinator::availability::Availability;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{ClusterStatus, MemberState, MemberStatus};
@@ -10,11 +10,9 @@ use stator_core::object::BucketName;
 use stator_core::ring::view::View;
 use stator_core::token::Partition;
 
+use super::status;
 use crate::http::api_state::ApiState;
 use crate::http::{node, path};
-
-const MAX_NAMED_BUCKETS: usize = 10;
-const MAX_NAMED_LINKS: usize = 10;
 
 /// A member, with its own report and the ids of its silent peers if it could be queried.
 type MemberReport<'a> = (&'a MemberStatus, Option<(&'a NodeDocument, &'a [String])>);
@@ -31,24 +29,8 @@ pub(super) async fn survey(
     document(&api.backend.view(), &cluster.members.iter().zip(reports).collect::<Vec<_>>())
 }
 
-/// For each running member, the other running members that it can't reach.
-fn broken_links<'a>(
-    members: &[MemberReport<'a>],
-) -> Vec<(&'a MemberStatus, Vec<&'a MemberStatus>)> {
-    let running = || {
-        members
-            .iter()
-            .filter(|(member, _)| matches!(member.state, MemberState::Up | MemberState::Leaving))
-    };
-    let links = running().filter_map(|&(member, report)| {
-        let (_, silent) = report.filter(|(_, silent)| !silent.is_empty())?;
-        let peers = running().map(|(peer, _)| *peer);
-        Some((
-            member,
-            peers.filter(|peer| silent.contains(&peer.id.to_string())).collect::<Vec<_>>(),
-        ))
-    });
-    links.filter(|(_, peers)| !peers.is_empty()).collect()
+fn silent_peers<'a>((_, report): &MemberReport<'a>) -> &'a [String] {
+    report.map_or(&[], |(_, silent)| silent)
 }
 
 /// Returns `None` if this node has no ring.
@@ -70,11 +52,18 @@ pub(in crate::http) fn document(
         unreadable.extend(lost.map(|entry| (id, Partition::new(entry.partition))));
     }
     // Any member may coordinate, so a partition fails if it fails at one of them.
-    let links = broken_links(members);
-    let unreachable_sets =
-        links.iter().map(|(_, peers)| peers.iter().map(|peer| peer.id).collect());
-    let unreachable_sets: BTreeSet<BTreeSet<NodeId>> =
-        unreachable_sets.chain([BTreeSet::new()]).collect();
+    let running = || {
+        let is_running = |state| matches!(state, MemberState::Up | MemberState::Leaving);
+        members.iter().filter(move |(member, _)| is_running(member.state))
+    };
+    let ids = |silent: &[String]| -> BTreeSet<NodeId> {
+        running()
+            .map(|(peer, _)| peer.id)
+            .filter(|id| !silent.is_empty() && silent.contains(&id.to_string()))
+            .collect()
+    };
+    let unreachable_sets: BTreeSet<_> =
+        running().map(silent_peers).chain([&[][..]]).map(ids).collect();
     let coordinators: Vec<_> = unreachable_sets
         .into_iter()
         .map(|unreachable| Availability {
@@ -118,13 +107,14 @@ pub(in crate::http) fn document(
         .transition
         .as_ref()
         .is_some_and(|change| change.halted_with().is_some() && !change.is_marked_settled());
-    let name_link = |(member, peers): &(&MemberStatus, Vec<&MemberStatus>)| {
-        let mut link = BrokenLinkDocument::default();
-        link.node.clone_from(&member.name);
-        link.peers = peers.iter().map(|peer| peer.name.clone()).collect();
-        link
-    };
-    document.broken_links = links.iter().take(MAX_NAMED_LINKS).map(name_link).collect();
+    let documents: Vec<_> =
+        members.iter().map(|(member, _)| status::member(member, None)).collect();
+    document.find_broken_links(
+        &documents.iter().zip(members.iter().map(silent_peers)).collect::<Vec<_>>(),
+    );
+    let unqueried =
+        running().filter(|(_, report)| report.is_none()).take(AvailabilityDocument::MAX_NAMED);
+    document.unqueried = unqueried.map(|(member, _)| member.name.clone()).collect();
     Some(document)
 }
 
@@ -139,7 +129,10 @@ fn failing_buckets(view: &View, fails: impl Fn(&BucketName) -> bool) -> Vec<Stri
         }
         cache.contains(&(quorums, true))
     });
-    failing.take(MAX_NAMED_BUCKETS).map(|bucket| path::encode_bucket(bucket.as_bytes())).collect()
+    failing
+        .take(AvailabilityDocument::MAX_NAMED)
+        .map(|bucket| path::encode_bucket(bucket.as_bytes()))
+        .collect()
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use http::{Method, StatusCode};
 use serde::Serialize;
 use stator_client::RepairsDocument;
 use stator_core::membership::admin::{AdminRequest, AdminResponse, ClusterStatus, MemberStatus};
+use stator_core::token::Partition;
 
 use super::status;
 use crate::http::api_state::{ApiState, SharedApi};
@@ -78,7 +79,17 @@ pub(in crate::http) async fn handle(api: SharedApi, request: Request) -> Handler
 }
 
 async fn repairs(api: &ApiState, cluster: &ClusterStatus) -> RepairsDocument {
-    let reports = node::survey(api, cluster).await;
+    let (mut reports, view) = (node::survey(api, cluster).await, api.backend.view());
+    // A partition may have fewer owners than `replicas`, as after a cancelled raise. No repair changes that.
+    let entries = reports.iter_mut().flatten().flat_map(|report| &mut report.node.under_replicated);
+    for entry in entries.flatten() {
+        let partition = Partition::new(entry.partition);
+        if let Some(ring) = view.ring.as_deref().filter(|ring| partition.index() < ring.table.len())
+        {
+            let owners = &view.placement(ring, partition, None).read_ring.table[partition.index()];
+            entry.wanted = entry.wanted.min(owners.len() as u64);
+        }
+    }
     // A node whose disk hangs can't count its hints.
     let reports = reports.iter().map(|report| {
         report.as_ref().filter(|report| !report.disk_stalled).map(|report| &report.node)

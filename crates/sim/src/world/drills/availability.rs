@@ -125,7 +125,11 @@ fn status_agrees_with_real_requests_beside_full_disks() {
             }
             drill.wait(5);
             for key in keys {
-                let (predicted, real) = (predict(drill, &key), try_requests(drill, 0, key.clone()));
+                let predicted = predict(drill, &key);
+                let real = (0..members).fold((true, true), |(gets, puts), node| {
+                    let (get, put) = try_requests(drill, node, key.clone());
+                    (gets && get, puts && put)
+                });
                 outcomes.borrow_mut().insert(predicted);
                 // The status only says that a strong put may fail.
                 let is_lucky =
