@@ -288,6 +288,20 @@ fn resumed_copy_does_not_revive_last_deleted_key() {
 }
 
 #[test]
+fn copy_keeps_equal_counter_that_application_recreated() {
+    let (_dir, node) = Node::standalone(&[]);
+    let add = |name| node.send(&Request::new("POST", format!("/v1/kv/{name}?add=1"))).status;
+    assert_eq!([add("old/copied"), add("old/recreated")], [200; 2]);
+    assert_success(&node.cli(&["bucket", "copy", "old", "new"]));
+    for [bucket, key] in [["old", "copied"], ["old", "recreated"], ["new", "recreated"]] {
+        assert_success(&node.cli(&["delete", bucket, key]));
+    }
+    assert_eq!(add("new/recreated"), 200);
+    assert_success(&node.cli(&["bucket", "copy", "old", "new"]));
+    assert_eq!(keys(&node, "new"), "recreated ");
+}
+
+#[test]
 fn copy_checks_repairs_without_monitor_permission() {
     let (_dir, node) = Node::standalone(&[]);
     put(&node, "old/key", "apple");
@@ -298,9 +312,12 @@ fn copy_checks_repairs_without_monitor_permission() {
     };
     let root = add_user(&["root", "--grant", "all:*", "--grant", "cluster"], "");
     let token = add_user(&["ann", "--grant", "all:old", "--grant", "all:new"], &root);
-    let request = Request::get("/v1/members?repairs=true");
-    let members = node.send(&request.header("Authorization", &format!("Bearer {token}"))).json();
-    assert_eq!(members["repairs"], json!({ "pending": [], "unknown": [] }));
+    let request = Request::get("/v1/members?repairs=true")
+        .header("Authorization", &format!("Bearer {token}"));
+    wait_until("the node has counted its hints", || {
+        (node.send(&request).json()["repairs"] == json!({ "pending": [], "unknown": [] }))
+            .then_some(())
+    });
     let mut copy = node.cli_command(&["bucket", "copy", "old", "new"]);
     copy.env("STATOR_TOKEN", token);
     let output = run(copy);

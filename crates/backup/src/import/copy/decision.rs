@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use stator_client::types::{Kind, json};
+use stator_client::types::{Document, Kind, json};
 use stator_client::{Expiry, StoredValue, human};
 
 use super::journal::{Entry, Hash, hash};
@@ -20,6 +20,8 @@ pub(super) enum Decision {
     Keep,
     /// The copy can't tell which is newer.
     Conflict,
+    /// The source has a higher fence, but raising the target's would rewrite another writer's value.
+    FenceBlocked,
 }
 
 /// Identifies a value, whenever it was written.
@@ -31,16 +33,18 @@ fn content_hash(value: &StoredValue) -> Hash {
     hash(&parts)
 }
 
-/// Identifies one write of a value. A typed value's time is left out, since compaction changes it.
+/// Identifies one write of a value.
 fn version_hash(value: &StoredValue) -> Hash {
-    match value.written_at.as_ref().filter(|_| !is_typed(value)) {
+    match &value.written_at {
         Some(time) => hash(&[&content_hash(value).to_le_bytes(), time.as_bytes()]),
         None => content_hash(value),
     }
 }
 
+/// Identifies a state of the source. A typed value's time is left out, since compacting several writes changes it.
 fn state_hash(values: &[StoredValue]) -> Hash {
-    values.iter().map(version_hash).fold(0, Hash::wrapping_add)
+    let hash = |value| if is_typed(value) { content_hash(value) } else { version_hash(value) };
+    values.iter().map(hash).fold(0, Hash::wrapping_add)
 }
 
 fn unix_seconds(time: SystemTime) -> u64 {
@@ -70,11 +74,19 @@ impl Entry {
         self.expires_at > unix_seconds(now)
     }
 
-    /// The entry while `values` are being written, or `None` if the key needs none.
+    /// The entry while `values` are being written, or `None` if the key needs none. The write may never happen,
+    /// so an earlier copy of the key stays on record.
     pub(super) fn with_intent(entry: Option<&Self>, values: &[StoredValue]) -> Option<Self> {
         let mut entry = entry.cloned().or_else(|| (!values.is_empty()).then(Self::default))?;
-        entry.written.extend(values.iter().map(content_hash));
+        // If a copied 5 has become 6, that may as well be the application's increment.
+        let is_recognisable =
+            |value: &&StoredValue| entry.expires_at == 0 || !may_have_counter(value);
+        let intents: Vec<_> = values.iter().filter(is_recognisable).map(content_hash).collect();
+        entry.written.extend(intents);
         entry.is_pending = true;
+        if values.is_empty() {
+            (entry.source, entry.expires_at) = (state_hash(values), 0);
+        }
         Some(entry)
     }
 
@@ -97,10 +109,13 @@ fn is_part_of(source: &[StoredValue], target: &[StoredValue]) -> bool {
 
 /// Whether equal values may still hide different increments.
 fn may_have_counter(value: &StoredValue) -> bool {
-    is_typed(value)
-        && json::read(&value.value).is_ok_and(|document| {
-            matches!(document.kind(), Kind::Counter | Kind::Map | Kind::Sorted)
-        })
+    fn has_counter(document: &Document) -> bool {
+        match document {
+            Document::Map(fields) => fields.values().any(has_counter),
+            other => matches!(other.kind(), Kind::Counter | Kind::Sorted),
+        }
+    }
+    is_typed(value) && json::read(&value.value).is_ok_and(|document| has_counter(&document))
 }
 
 fn is_own(entry: Option<&Entry>, value: &StoredValue) -> bool {
@@ -128,16 +143,24 @@ pub(super) fn decide(
             _ => Decision::Conflict,
         };
     }
-    let is_deleted = target.is_empty() && settled.is_some_and(|entry| entry.is_live(now));
+    let was_copied = entry.is_some_and(|entry| entry.is_live(now));
+    let is_deleted = target.is_empty() && was_copied;
+    // After an earlier copy, it may be the application that has removed the missing members.
     let is_unfinished =
-        || entry.is_some_and(|entry| entry.is_pending) && is_part_of(source, target);
+        || entry.is_some_and(|entry| entry.is_pending) && !was_copied && is_part_of(source, target);
     let is_equal = contents(source) == contents(target);
     if overwrite || own_count == target.len() && !is_deleted || is_unfinished() {
         return if is_equal { Decision::Equal } else { Decision::Replace };
     }
-    match settled {
-        Some(entry) if entry.source == state_hash(source) => Decision::Keep,
-        Some(_) if source.iter().any(may_have_counter) => Decision::Conflict,
+    // Only a typed value can be written in part.
+    let is_unchanged = |entry: &Entry| {
+        entry.source == state_hash(source) && !(entry.is_pending && source.iter().any(is_typed))
+    };
+    match entry {
+        Some(entry) if is_unchanged(entry) => Decision::Keep,
+        Some(_) if (was_copied || settled.is_some()) && source.iter().any(may_have_counter) => {
+            Decision::Conflict
+        }
         _ if is_equal => Decision::Equal,
         _ => Decision::Conflict,
     }

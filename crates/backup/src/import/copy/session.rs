@@ -419,6 +419,12 @@ fn count(decision: Decision, change: &KeyChange, totals: &mut Totals) -> Result<
         Decision::Replace => totals.add(&change.object.outcome()),
         Decision::Delete | Decision::Equal if is_deleted => totals.deleted += 1,
         Decision::Delete | Decision::Equal | Decision::Keep => totals.skipped += 1,
+        Decision::FenceBlocked => {
+            return Err(StoreError::refused(format!(
+                "the target has another writer's value and a lower fence: write it once with `Stator-Fence: {}`, or delete it",
+                change.fence
+            )));
+        }
         Decision::Conflict => {
             let advice = if is_deleted {
                 "the source has no value: delete it if it is stale, or keep it with --overwrite"

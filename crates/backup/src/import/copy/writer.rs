@@ -52,9 +52,12 @@ impl Writer {
         let needs_fence = change.fence > 0
             && files::retry(|| self.client.tokens(name)).await?.fence < change.fence;
         if matches!(decision, Decision::Keep | Decision::Conflict) {
-            // Raising the fence would rewrite the other writer's value.
             return Ok((
-                if needs_fence { Decision::Conflict } else { decision },
+                if needs_fence && decision == Decision::Keep {
+                    Decision::FenceBlocked
+                } else {
+                    decision
+                },
                 change.entry.clone(),
             ));
         }

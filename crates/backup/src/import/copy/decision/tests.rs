@@ -60,6 +60,18 @@ fn typed_values_are_finished_but_not_adopted() {
     assert_eq!(decide(&interrupted, &whole, r#"["a"]"#), Decision::Replace);
     assert_eq!(decide(&interrupted, &whole, r#"["a","c"]"#), Decision::Conflict);
     assert_eq!(decide(&interrupted, &[], r#"["a"]"#), Decision::Conflict);
+
+    // The second write is interrupted, and the application changes the first.
+    for (first, second, target) in [
+        ("5", "6", "6"),
+        (r#"{"visits":5}"#, r#"{"visits":6}"#, r#"{"visits":6}"#),
+        (r#"["a","b"]"#, r#"["a","b","c"]"#, r#"["a"]"#),
+    ] {
+        let copied = Entry::new(&typed(first), &typed(first));
+        let interrupted = Entry::with_intent(Some(&copied), &typed(second)).expect("an entry");
+        assert_eq!(decide(&interrupted, &typed(second), target), Decision::Conflict, "{target}");
+        assert_eq!(decide(&interrupted, &typed(second), first), Decision::Replace, "{first}");
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,10 +94,8 @@ struct Model {
     source: Vec<StoredValue>,
     target: Vec<StoredValue>,
     entry: Option<Entry>,
-    /// The source's state when the application deleted its finished copy.
-    deleted: Option<Vec<StoredValue>>,
-    /// The source's state at the last finished copy.
-    copied: Option<Vec<StoredValue>>,
+    /// Whether a copy of the key has finished since the source last deleted it.
+    was_copied: bool,
     history: Vec<Step>,
 }
 
@@ -95,18 +105,15 @@ impl Model {
         let now = self.history.len();
         match step {
             Step::PutSource => self.source = values(&format!("source{now}@{now}")),
-            Step::DeleteSource => self.source.clear(),
+            Step::DeleteSource => (self.source, self.was_copied) = (Vec::new(), false),
             Step::PutTarget => self.target = values(&format!("application{now}@{now}")),
-            Step::DeleteTarget => {
-                self.target.clear();
-                self.deleted = self.copied.clone().filter(|copied| !copied.is_empty());
-            }
+            Step::DeleteTarget => self.target.clear(),
             Step::Copy | Step::DieBeforeWrite | Step::DieAfterWrite => self.copy(step),
             Step::Resume if self.target.is_empty() => {
                 self.entry = self.entry.take().map(Entry::without_source);
             }
             Step::Resume => {}
-            Step::LoseJournal => (self.entry, self.copied, self.deleted) = (None, None, None),
+            Step::LoseJournal => (self.entry, self.was_copied) = (None, false),
         }
     }
 
@@ -120,9 +127,8 @@ impl Model {
         if matches!(decision, Decision::Replace | Decision::Delete) {
             let is_foreign = |value: &StoredValue| value.value.starts_with(b"application");
             assert!(!self.target.iter().any(is_foreign), "a write was lost: {history:?}");
-            assert_ne!(
-                self.deleted.as_ref(),
-                Some(&self.source),
+            assert!(
+                !self.was_copied || !self.target.is_empty(),
                 "a delete was undone: {history:?}"
             );
             let written_at = Some(format!("copied at {}", history.len()));
@@ -130,7 +136,7 @@ impl Model {
                 written_at: written_at.clone(),
                 ..value.clone()
             };
-            (self.target, self.copied) = (self.source.iter().map(write).collect(), None);
+            self.target = self.source.iter().map(write).collect();
         }
         let is_undisturbed = !history
             .iter()
@@ -139,7 +145,7 @@ impl Model {
         assert!(is_applied || !is_undisturbed, "{decision:?} without another writer: {history:?}");
         if step == Step::Copy && is_applied {
             self.entry = Some(Entry::new(&self.source, &self.target));
-            self.copied = Some(self.source.clone());
+            self.was_copied = !self.source.is_empty();
         } else if step == Step::Copy {
             self.entry = old_entry;
         }
