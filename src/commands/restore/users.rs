@@ -125,7 +125,8 @@ async fn require_all_members(client: &Client) -> Result<(), Failure> {
             member.phi < MemberDocument::SILENT_PHI
                 && member.silent_ms.is_none_or(|silence| Duration::from_millis(silence) <= elapsed)
         };
-        if members.iter().filter(|member| member.is_up()).all(is_in_contact) {
+        if members.iter().filter(|member| member.is_up() || member.is_leaving()).all(is_in_contact)
+        {
             return Ok(());
         }
         sleep(POLL_INTERVAL).await;
