@@ -72,8 +72,14 @@ impl World {
     /// were reliably reachable, accepted values and hints, and had no damaged objects, since any remaining
     /// obstacle is transient.
     pub(super) fn check_indeterminate(&mut self, call: CallId) {
-        let Some((key, _)) = self.history.write_of(call) else { return };
+        let Some((key, index)) = self.history.write_of(call) else { return };
         let partition = self.layout.ring.partition_of(self.layout.keys[key].token());
+        // A put with w=3 that is in flight when `replicas` drops to 2 can never succeed (seed 285 of `all`).
+        let w = usize::from(self.history.keys[key].writes[index].quorum.w);
+        let owner_counts = || self.rings_in_use().map(|ring| ring.table[partition.index()].len());
+        if owner_counts().any(|count| count < w) && owner_counts().any(|count| count >= w) {
+            return;
+        }
         let owners = self.owners_in_use(partition);
         let is_early = self.deadlines.get(&call).is_some_and(|&deadline| self.now < deadline);
         let is_relevant = |node: &usize| {
