@@ -302,6 +302,35 @@ fn copy_keeps_equal_counter_that_application_recreated() {
 }
 
 #[test]
+fn copy_rewrites_only_changed_members() {
+    let (_dir, node) = Node::standalone(&[]);
+    let post = |path: &str, body: &str| {
+        let request = Request::new("POST", format!("/v1/kv/{path}")).body(body.to_owned());
+        assert!(node.send(&request).status < 300, "{path}");
+    };
+    post("old/banned", r#"{"insert": ["ann", "kept"]}"#);
+    assert_success(&node.cli(&["bucket", "copy", "old", "new"]));
+    let feed = |query: &str| {
+        json_lines(&node.send(&Request::get(format!("/v1/changes/new?follow=false{query}"))))
+    };
+    let start = feed("").pop().expect("a position");
+    post("old/banned", r#"{"insert": ["bob"], "remove": ["ann"]}"#);
+    assert_success(&node.cli(&["bucket", "copy", "old", "new"]));
+    let position = start["position"].as_str().expect("a position");
+    let changes = feed(&format!("&members=true&since={position}"));
+    let has_event = |name| changes.iter().any(|change| change["event"] == name);
+    assert!(has_event("members") && !has_event("put"), "{changes:?}");
+
+    post("old/banned?renew=2099-01-01T00:00:00Z", "");
+    assert_success(&node.cli(&["bucket", "copy", "old", "new"]));
+    let state = |bucket| {
+        let response = node.send(&Request::get(format!("/v1/kv/{bucket}/banned")));
+        (response.header("stator-expires"), response.body)
+    };
+    assert_eq!(state("new"), state("old"));
+}
+
+#[test]
 fn copy_checks_repairs_without_monitor_permission() {
     let (_dir, node) = Node::standalone(&[]);
     put(&node, "old/key", "apple");

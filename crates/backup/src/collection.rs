@@ -1,10 +1,10 @@
-//! Splits a set or a map into parts that each fit into a request.
+//! Splits a set or a map, or the changes to one, into parts that each fit into a request.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use stator_client::StoredValue;
-use stator_client::types::{Document, json};
+use stator_client::types::{Document, Kind, Update, json};
 use stator_core::object::Container;
 
 /// The maximum size of the members sent in one request.
@@ -42,5 +42,29 @@ pub(crate) fn into_members(document: Document) -> BTreeMap<Bytes, Document> {
         }
         Document::Map(fields) => fields,
         _ => BTreeMap::new(),
+    }
+}
+
+/// The updates that give `stored` exactly these members. Removals come last, so that the collection is never empty.
+pub(crate) fn differences(
+    container: Container,
+    stored: Document,
+    members: &BTreeMap<Bytes, Document>,
+) -> Vec<Update> {
+    let stored = into_members(stored);
+    let changed = members.iter().filter(|(name, value)| stored.get(*name) != Some(value));
+    let extra = stored.iter().filter(|(name, _)| !members.contains_key(*name));
+    let writes = split_into_parts(container, changed).into_iter().map(Update::with_members_of);
+    writes.chain(split_into_parts(container, extra).into_iter().map(removal)).collect()
+}
+
+/// The update that removes these members.
+fn removal(part: Document) -> Update {
+    let kind = part.kind();
+    let names = into_members(part).into_keys();
+    match kind {
+        Kind::Set => Update::Members(names.map(|name| (name, false)).collect()),
+        Kind::Sorted => Update::Scores(names.map(|name| (name, None)).collect()),
+        _ => Update::Fields(names.map(|name| (name, None)).collect()),
     }
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use stator_client::types::{Document, Kind, Update, json};
+use stator_client::types::{Document, Update, json};
 use stator_client::{Expiry, StoredValue};
 use stator_core::object::{Container, Content, ObjectKey, ObjectState, Value};
 use stator_core::time::WallTime;
 use stator_core::types::{Head, member_value};
 
-use crate::collection::{into_members, is_typed, split_into_parts};
+use crate::collection::{differences, into_members, is_typed, split_into_parts};
 
 pub(super) struct Object {
     /// The unexpired values, oldest first. A set or map includes all its members.
@@ -76,29 +76,14 @@ impl Object {
         parts.into_iter().map(Update::with_members_of).collect()
     }
 
-    /// The updates that turn `stored` into this value. Removals come last, so that the collection is never
-    /// empty.
+    /// The updates that turn `stored` into this value.
     pub(super) fn differences(&self, stored: Document) -> Vec<Update> {
-        let stored = into_members(stored);
-        let changed = self.members.iter().filter(|(name, value)| stored.get(*name) != Some(value));
-        let extra = stored.iter().filter(|(name, _)| !self.members.contains_key(*name));
-        let writes = self.split(changed).into_iter().map(Update::with_members_of);
-        writes.chain(self.split(extra).into_iter().map(removal)).collect()
+        self.container
+            .map_or_else(Vec::new, |container| differences(container, stored, &self.members))
     }
 
     fn split<'a>(&self, members: impl Iterator<Item = (&'a Bytes, &'a Document)>) -> Vec<Document> {
         self.container.map_or_else(Vec::new, |container| split_into_parts(container, members))
-    }
-}
-
-/// The update that removes these members.
-fn removal(part: Document) -> Update {
-    let kind = part.kind();
-    let names = into_members(part).into_keys();
-    match kind {
-        Kind::Set => Update::Members(names.map(|name| (name, false)).collect()),
-        Kind::Sorted => Update::Scores(names.map(|name| (name, None)).collect()),
-        _ => Update::Fields(names.map(|name| (name, None)).collect()),
     }
 }
 

@@ -51,21 +51,27 @@ fn unix_seconds(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
+/// See [`Entry::expires_at`].
+fn last_expiry(values: &[StoredValue]) -> u64 {
+    let expiry = |value: &StoredValue| {
+        if let Expiry::At(at) = value.expiry { unix_seconds(at) } else { u64::MAX }
+    };
+    values.iter().map(expiry).max().unwrap_or(0)
+}
+
 impl Entry {
     /// The entry after `source` was written, and the target was read back as `stored`.
     pub(super) fn new(source: &[StoredValue], stored: &[StoredValue]) -> Self {
         let contents = || source.iter().map(content_hash);
         let find = |content| stored.iter().find(|value| content_hash(value) == content);
-        let expiry = |value: &StoredValue| {
-            if let Expiry::At(at) = value.expiry { unix_seconds(at) } else { u64::MAX }
-        };
         Self {
             source: state_hash(source),
             written: contents()
                 .map(|content| find(content).map_or(content, version_hash))
                 .collect(),
             is_pending: contents().any(|content| find(content).is_none()),
-            expires_at: source.iter().map(expiry).max().unwrap_or(0),
+            is_deleting: false,
+            expires_at: last_expiry(source),
         }
     }
 
@@ -76,16 +82,20 @@ impl Entry {
 
     /// The entry while `values` are being written, or `None` if the key needs none. The write may never happen,
     /// so an earlier copy of the key stays on record.
-    pub(super) fn with_intent(entry: Option<&Self>, values: &[StoredValue]) -> Option<Self> {
+    pub(super) fn with_intent(
+        entry: Option<&Self>,
+        values: &[StoredValue],
+        now: SystemTime,
+    ) -> Option<Self> {
         let mut entry = entry.cloned().or_else(|| (!values.is_empty()).then(Self::default))?;
+        let was_copied = entry.is_live(now);
         // If a copied 5 has become 6, that may as well be the application's increment.
-        let is_recognisable =
-            |value: &&StoredValue| entry.expires_at == 0 || !may_have_counter(value);
-        let intents: Vec<_> = values.iter().filter(is_recognisable).map(content_hash).collect();
-        entry.written.extend(intents);
+        let is_recognisable = |value: &&StoredValue| !was_copied || !may_have_counter(value);
+        entry.written.extend(values.iter().filter(is_recognisable).map(content_hash));
         entry.is_pending = true;
-        if values.is_empty() {
-            (entry.source, entry.expires_at) = (state_hash(values), 0);
+        entry.is_deleting |= values.is_empty();
+        if was_copied {
+            entry.expires_at = entry.expires_at.max(last_expiry(values));
         }
         Some(entry)
     }
@@ -144,7 +154,8 @@ pub(super) fn decide(
         };
     }
     let was_copied = entry.is_some_and(|entry| entry.is_live(now));
-    let is_deleted = target.is_empty() && was_copied;
+    let is_deleted =
+        target.is_empty() && was_copied && entry.is_some_and(|entry| !entry.is_deleting);
     // After an earlier copy, it may be the application that has removed the missing members.
     let is_unfinished =
         || entry.is_some_and(|entry| entry.is_pending) && !was_copied && is_part_of(source, target);

@@ -36,6 +36,9 @@ pub(super) struct Entry {
     pub(super) written: Vec<Hash>,
     /// Whether a write was begun, but not read back. It may have left a partial value, or none.
     pub(super) is_pending: bool,
+    /// Whether one of the pending writes is a delete, so that an empty target may be the copy's own work.
+    #[serde(default)]
+    pub(super) is_deleting: bool,
     /// When the last of the copied values expires, in seconds since 1970; 0 if there are none.
     pub(super) expires_at: u64,
 }

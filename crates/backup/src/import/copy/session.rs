@@ -136,9 +136,8 @@ impl<'a, P: Progress> Session<'a, P> {
         }
         let mut store = Store::new(client.clone(), Buckets::One);
         store.operation = "copy";
-        let strong = copy.target.starts_with(b"strong.").then(|| {
-            RingClient::new(RingOptions::new(client.endpoint().clone())).strong(copy.target.clone())
-        });
+        let ring = RingClient::new(RingOptions::new(client.endpoint().clone()));
+        let strong = copy.target.starts_with(b"strong.").then(|| ring.strong(copy.target.clone()));
         // A small cluster has fewer replicas than `n`.
         let members = client
             .members()
@@ -152,6 +151,7 @@ impl<'a, P: Progress> Session<'a, P> {
         Ok(Self {
             writer: Writer {
                 client: client.clone(),
+                ring,
                 store,
                 bucket: copy.target.clone(),
                 strong,
@@ -354,7 +354,8 @@ impl<'a, P: Progress> Session<'a, P> {
             tokens.raise_above_seen(&copy.client).await;
         }
         for change in &changes {
-            if let Some(intent) = Entry::with_intent(change.entry.as_ref(), &change.object.values) {
+            let (entry, values) = (change.entry.as_ref(), &change.object.values);
+            if let Some(intent) = Entry::with_intent(entry, values, SystemTime::now()) {
                 self.journal.set(&change.key, Some(intent))?;
             }
         }

@@ -1,17 +1,22 @@
 //! Applies one key's state to the target.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use stator_client::types::{Update, json};
 use stator_client::{
-    Client, ClientError, Conditions, Decided, ObjectName, RequestOptions, StoredObject,
-    StrongBucket,
+    Client, ClientError, Conditions, Decided, Expiry, ObjectName, RequestOptions, RingClient,
+    StoredObject, StoredValue, StrongBucket,
 };
 
 use super::decision::{Decision, decide};
 use super::journal::Entry;
+use crate::collection::{differences, into_members, is_typed};
 use crate::files;
 use crate::import::store::{NewValues, Store};
+
+/// A collection that expires sooner than this is replaced, instead of updated member by member.
+const MIN_REMAINING_LIFETIME: Duration = Duration::from_mins(1);
 
 /// A state of the source, with the copy's record of its key.
 pub(super) struct KeyChange {
@@ -24,6 +29,7 @@ pub(super) struct KeyChange {
 
 pub(super) struct Writer {
     pub(super) client: Client,
+    pub(super) ring: RingClient,
     pub(super) store: Store,
     pub(super) bucket: Bytes,
     /// Set if the target is strong.
@@ -80,6 +86,43 @@ impl Writer {
         files::retry(|| self.client.get_stored_from(name, self.read_quorum)).await
     }
 
+    /// The changed members, if both values are collections of one kind. A replacement would empty the collection
+    /// for a moment. But it needs no read, so it remains the choice if the target's `r` could miss a member.
+    fn member_updates(&self, new: &[StoredValue], old: &[StoredValue]) -> Option<Vec<Update>> {
+        let document = |values: &[StoredValue]| match values {
+            [value] if is_typed(value) && self.read_quorum.is_none() => {
+                json::read(&value.value).ok()
+            }
+            _ => None,
+        };
+        // If the old value expired during the updates, the unchanged members would be gone.
+        let soon = SystemTime::now() + MIN_REMAINING_LIFETIME;
+        if old.iter().any(|value| matches!(value.expiry, Expiry::At(at) if at < soon)) {
+            return None;
+        }
+        let (old, new) = (document(old)?, document(new)?);
+        let container = new.kind().container().filter(|_| new.kind() == old.kind())?;
+        Some(differences(container, old, &into_members(new)))
+    }
+
+    async fn update(
+        &self,
+        name: ObjectName<'_>,
+        updates: &[Update],
+        expiry: Expiry,
+        old_expiry: Expiry,
+    ) -> Result<(), ClientError> {
+        let typed = self.ring.typed(name.bucket, name.key);
+        for update in updates {
+            files::retry(|| typed.update(update)).await?;
+        }
+        if expiry != old_expiry {
+            let at = if let Expiry::At(at) = expiry { Some(at) } else { None };
+            files::retry(|| typed.expire(at)).await?;
+        }
+        Ok(())
+    }
+
     /// Replaces `existing`. Returns `false` if the key is strong, and has changed since.
     async fn write(
         &self,
@@ -96,7 +139,14 @@ impl Writer {
                 files::retry(|| bucket.store_if(name.key, value.clone(), conditions)).await?
             }
             (Some(bucket), None) => files::retry(|| bucket.delete_if(name.key, conditions)).await?,
-            (None, Some(_)) => {
+            (None, Some(value)) => {
+                if let Some(updates) = self.member_updates(&object.values, &existing.values) {
+                    let old_expiry = existing.values[0].expiry;
+                    return self
+                        .update(name, &updates, value.expiry, old_expiry)
+                        .await
+                        .map(|()| true);
+                }
                 return self.store.replace(name, object, context).await.map(|()| true);
             }
             (None, None) => {

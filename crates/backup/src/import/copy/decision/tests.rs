@@ -56,7 +56,7 @@ fn typed_values_are_finished_but_not_adopted() {
     );
 
     let whole = typed(r#"["a","b"]"#);
-    let interrupted = Entry::with_intent(None, &whole).expect("there is a value");
+    let interrupted = Entry::with_intent(None, &whole, UNIX_EPOCH).expect("there is a value");
     assert_eq!(decide(&interrupted, &whole, r#"["a"]"#), Decision::Replace);
     assert_eq!(decide(&interrupted, &whole, r#"["a","c"]"#), Decision::Conflict);
     assert_eq!(decide(&interrupted, &[], r#"["a"]"#), Decision::Conflict);
@@ -68,10 +68,26 @@ fn typed_values_are_finished_but_not_adopted() {
         (r#"["a","b"]"#, r#"["a","b","c"]"#, r#"["a"]"#),
     ] {
         let copied = Entry::new(&typed(first), &typed(first));
-        let interrupted = Entry::with_intent(Some(&copied), &typed(second)).expect("an entry");
+        let interrupted =
+            Entry::with_intent(Some(&copied), &typed(second), UNIX_EPOCH).expect("an entry");
         assert_eq!(decide(&interrupted, &typed(second), target), Decision::Conflict, "{target}");
         assert_eq!(decide(&interrupted, &typed(second), first), Decision::Replace, "{first}");
+        let deleting = Entry::with_intent(Some(&copied), &[], UNIX_EPOCH).expect("an entry");
+        assert_eq!(decide(&deleting, &typed(second), target), Decision::Conflict, "{target}");
     }
+}
+
+#[test]
+fn interrupted_renewal_does_not_hide_delete() {
+    let at = |seconds| UNIX_EPOCH + std::time::Duration::from_secs(seconds);
+    let session =
+        |seconds| [StoredValue { expiry: Expiry::At(at(seconds)), ..StoredValue::default() }];
+    let copied = Entry::new(&session(10), &session(10));
+    let decide_later = |interrupted_at| {
+        let entry = Entry::with_intent(Some(&copied), &session(3_600), at(interrupted_at));
+        decide(entry.as_ref(), &session(3_600), &[], false, at(30))
+    };
+    assert_eq!([decide_later(5), decide_later(20)], [Decision::Conflict, Decision::Replace]);
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,7 +135,7 @@ impl Model {
 
     fn copy(&mut self, step: Step) {
         let (history, old_entry) = (&self.history, self.entry.clone());
-        self.entry = Entry::with_intent(old_entry.as_ref(), &self.source);
+        self.entry = Entry::with_intent(old_entry.as_ref(), &self.source, UNIX_EPOCH);
         if step == Step::DieBeforeWrite {
             return;
         }
