@@ -288,7 +288,13 @@ fn strong_keys_stay_readable_while_full_majority_is_replaced() {
         for full in [1, 2] {
             drill.world.broadcast_to_shards(full, &Input::Disk(DiskLevel::Critical));
         }
-        start_replacing(drill, 2);
+        drill.start(&[3, 4]);
+        drill.wait(10);
+        let (nodes, version) = (drill.world.layout.nodes.clone(), drill.world.layout.ring.version);
+        let change = StagedChange::ReplaceBy(nodes[3]);
+        drill.world.send_admin_request(0, AdminRequest::Stage { node: nodes[1], change });
+        drill.commit(0, Some(2), StagedChange::ReplaceBy(nodes[4]));
+        drill.wait_until(|world| world.layout.ring.version > version);
         assert!(keys.iter().all(|key| drill.get(0, key).as_deref() == Ok("apple")));
         drill.wait(60);
         assert_settled_with(drill, &keys);
