@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use stator_core::membership::admin::AdminRequest;
 use stator_core::object::ObjectKey;
+use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::types::{Document, Tally, Update};
-use stator_db::{Expiry, Mutation};
+use stator_db::{Db, Expiry, Mutation};
 
 use super::{Drill, SimulatedNode, add, in_field, key, run_drill};
 use crate::inspect::durable_object;
@@ -207,4 +208,38 @@ fn busy_counter_state_stays_bounded() {
         assert_eq!(drill.get(0, &counter).as_deref(), Ok("6000"));
         assert!(stored_bytes(drill, 0, &counter) < sizes[0], "a pause lets a round fold the runs");
     });
+}
+
+/// The delete's context covers a run that its replica has not received, so no marker records that run.
+fn delete_with_context_at_stale_replica(bucket: &'static str) {
+    run_drill(5, 8, |drill| {
+        let key = key(bucket, "quota");
+        let nodes = drill.nodes_for(&key);
+        drill.split(&nodes[2..], 40);
+        drill.wait(25);
+        let next = Mutation::Update(tally(drill, 2, 51), Expiry::Never);
+        drill.update(nodes[0], &key, tally(drill, 1, 50), Expiry::Never);
+        let name = key.clone();
+        let read = drill.call(nodes[0], async move |db| db.get(&name).await).expect("found");
+        let (name, quorum) =
+            (key.clone(), QuorumOptions { w: Some(Level::Count(1)), ..QuorumOptions::default() });
+        let delete =
+            async move |db: Db<'_>| db.with_quorum(quorum).delete(name, read.context).await;
+        drill.call(nodes[2], delete).expect("deleted");
+        drill.wait(200);
+        if drill.write(nodes[0], &key, next).is_ok() {
+            assert_eq!(drill.get(nodes[0], &key).as_deref(), Ok("1"));
+        }
+    });
+}
+
+#[test]
+fn stale_replica_does_not_resurrect_total_with_siblings() {
+    delete_with_context_at_stale_replica("default");
+}
+
+#[test]
+#[ignore = "fails: the delete leaves no marker, so the tally's whole total counts again"]
+fn stale_replica_does_not_resurrect_total_with_last_write_wins() {
+    delete_with_context_at_stale_replica("redis.1");
 }
