@@ -127,7 +127,7 @@ impl<'a, P: Progress> Session<'a, P> {
         let drops = [&source, &target].map(|bucket| number(bucket, "drops"));
         let mut journal = copy.open_journal(drops, progress).await?;
         if copy.is_target_empty().await? == Some(true) {
-            // Either the application has deleted the last key, or somebody wants a fresh copy.
+            // The application may have deleted the last key, or an operator may have emptied the target.
             journal.forget_sources()?;
         } else if copy.overwrite || journal.checkpoint.position.is_none() {
             (journal.checkpoint.position, journal.checkpoint.needs_listing) = (None, true);
