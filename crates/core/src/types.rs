@@ -21,6 +21,7 @@ mod document;
 mod row;
 mod runs;
 mod score;
+mod tallies;
 
 use std::time::Duration;
 
@@ -31,6 +32,8 @@ pub(crate) use row::counter_base;
 pub use row::{Head, member_value};
 pub(crate) use runs::deleted as deleted_runs;
 pub use score::{Rank, Score, ScoreRange, parse_bound};
+pub use tallies::check_tallies;
+pub(crate) use tallies::continues_unseen_run;
 
 /// How long a client may retry an increment.
 pub const RETRY_WINDOW: Duration = Duration::from_mins(10);

@@ -131,12 +131,14 @@ fn check_generation(change: &types::Change, current: Generation) -> Result<(), R
     match change.seen.as_ref().and_then(|seen| seen.generation) {
         Some(generation) if generation != current => Err(RequestError::BucketDropped),
         // A counter tally carries its writer's running total, which may predate the drop.
-        Some(generation) if generation != Generation::FIRST && change.continues_unseen_run() => {
+        Some(generation)
+            if generation != Generation::FIRST && types::continues_unseen_run(change) =>
+        {
             let message = "this tally continues a total that the counter doesn't have, since its bucket was dropped: go on with a new writer";
             Err(types::TypeError::Invalid(message.to_owned()).into())
         }
         // A blind update can't tell whether the run began before the drop.
-        None if current != Generation::FIRST && change.continues_unseen_run() => {
+        None if current != Generation::FIRST && types::continues_unseen_run(change) => {
             Err(types::TypeError::Unsure.into())
         }
         _ => Ok(()),

@@ -164,10 +164,11 @@ impl Write<'_> {
         };
         stamps.record(stamp, wall);
         let (dot, entries) = (mint(), state.entries().to_vec());
+        let is_stale = self.context.is_typed && !state.vector().includes(&self.context.vector);
         state.write(self.rule, &self.context, Sibling { dot, stamp, content });
         if self.context.is_typed || !entries.is_empty() {
             let minter = Minter { next_dot: mint, stamp, wall };
-            Change::mark_overwritten(&mut state, entries, &self.context, minter);
+            Change::mark_overwritten(&mut state, entries, &self.context, is_stale, minter);
         }
         let context = self.context.after_put(dot, &state);
         Ok((state, dot, context))

@@ -5,9 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::row::{Row, counter_base};
-use super::{
-    DEDUP_RETENTION, Document, Head, Kind, MAX_ENTRIES, RETRY_WINDOW, TypeError, Update, runs,
-};
+use super::{DEDUP_RETENTION, Document, Head, Kind, MAX_ENTRIES, TypeError, Update, runs};
 use crate::object::context::Context;
 use crate::object::entry::{put_slot, read_slot};
 use crate::object::fields::{Reader, put_bytes, put_number};
@@ -80,36 +78,6 @@ impl Change {
     /// Deletes the version of the object that a quorum read returned.
     pub fn delete(seen: Seen) -> Self {
         Self { seen: Some(seen), edits: vec![Edit::Clear(None)], ..Self::default() }
-    }
-
-    /// Whether the change continues a client's run that is absent from the state it read.
-    pub fn continues_unseen_run(&self) -> bool {
-        let Some(Seen { state, .. }) = &self.seen else { return false };
-        let is_seen = |run| {
-            state.entries().iter().any(|entry| match &entry.cell {
-                Cell::Count(step) => step.run == run,
-                Cell::Cleared { steps, .. } => steps.iter().any(|(step, _)| step.run == run),
-                _ => false,
-            })
-        };
-        self.edits.iter().any(|edit| matches!(edit, Edit::Write(_, Cell::Count(step)) if step.writer == Writer::Client && step.sequence > 1 && !is_seen(step.run)))
-    }
-
-    /// Refuses a tally whose total may be part of the counter's initial value. For example, a restore sets the
-    /// counter to 40 and knows no runs. The writer's next total, 41, would make it 81.
-    pub fn check_tally(&self, since: WallTime) -> Result<(), TypeError> {
-        let max_skew = DEDUP_RETENTION.saturating_sub(RETRY_WINDOW);
-        let may_include_run = |entry: &Entry| {
-            // A delete of that value can't record the run either.
-            matches!(entry.cell, Cell::Register(_) | Cell::Cleared { .. })
-                && entry.stamp.wall().after(max_skew) >= since
-        };
-        let mut entries = self.seen.iter().flat_map(|seen| seen.state.entries());
-        if entries.any(may_include_run) && self.continues_unseen_run() {
-            let message = "this tally continues a total that the counter may already include, since it was set, restored or copied: go on with a new writer";
-            return Err(TypeError::Invalid(message.to_owned()));
-        }
-        Ok(())
     }
 
     fn is_expiry_only(&self) -> bool {
@@ -272,30 +240,25 @@ impl Change {
         if is_full { Err(TypeError::Full) } else { Ok(()) }
     }
 
-    /// Adds a delete marker for the entries in `old_entries` that a plain write has replaced.
+    /// Adds a delete marker for the entries in `old_entries` that a plain write has replaced. `is_stale` says
+    /// that the context covers writes which this replica has not received.
     pub fn mark_overwritten(
         state: &mut ObjectState,
         old_entries: Vec<Entry>,
         context: &Context,
+        is_stale: bool,
         minter: Minter<'_>,
     ) {
         let is_removed = |old: &Entry| !state.entries().iter().any(|entry| entry.dot == old.dot);
         let removed: Vec<Entry> = old_entries.into_iter().filter(is_removed).collect();
         // With last-write-wins, the write's own stamp deletes the members.
         let has_members = context.is_typed && state.rule() == ConflictRule::Siblings;
-        if has_members
-            || removed
-                .iter()
-                .any(|entry| entry.cell.is_marker() || matches!(entry.cell, Cell::Count(_)))
-        {
-            Editor {
-                change: &Self::default(),
-                state,
-                minter,
-                upto: context.stamp,
-                since: Stamp::default(),
-            }
-            .add_marker(None, removed, context.stamp);
+        let unknown = (context.is_typed && is_stale).then_some(runs::UNKNOWN_STEPS);
+        let has_runs = |entry: &Entry| matches!(entry.cell, Cell::Count(_) | Cell::Cleared { .. });
+        if has_members || unknown.is_some() || removed.iter().any(has_runs) {
+            let (change, since) = (&Self::default(), Stamp::default());
+            let mut editor = Editor { change, state, minter, upto: context.stamp, since };
+            editor.add_marker(None, removed, unknown, context.stamp);
         }
     }
 
@@ -427,7 +390,7 @@ impl Editor<'_, '_> {
                 self.state.take_entries(|entry| entry.cell.is_marker() && entry.slot.is_none()),
             );
             // Entries above the floor stay.
-            self.add_marker(None, removed, Stamp::default());
+            self.add_marker(None, removed, None, Stamp::default());
         }
     }
 
@@ -479,7 +442,7 @@ impl Editor<'_, '_> {
         let needs_marker =
             |entry: &Entry| is_head || matches!(entry.cell, Cell::Count(_) | Cell::Cleared { .. });
         if removed.iter().any(needs_marker) {
-            self.add_marker(slot.cloned(), removed, self.upto);
+            self.add_marker(slot.cloned(), removed, None, self.upto);
         }
     }
 
@@ -498,9 +461,15 @@ impl Editor<'_, '_> {
         }
     }
 
-    /// Adds a delete marker for the `removed` entries, merging in any markers among them.
-    fn add_marker(&mut self, slot: Slot, removed: Vec<Entry>, mut up_to: Stamp) {
-        let mut steps = Vec::new();
+    /// Adds a delete marker for the `removed` entries and an `extra` step, merging in any removed markers.
+    fn add_marker(
+        &mut self,
+        slot: Slot,
+        removed: Vec<Entry>,
+        extra: Option<CounterStep>,
+        mut up_to: Stamp,
+    ) {
+        let mut steps = Vec::from_iter(extra.map(|step| (step, self.minter.stamp)));
         for entry in removed {
             match entry.cell {
                 Cell::Count(step) => steps.push((step, self.minter.stamp)),

@@ -16,7 +16,9 @@ use stator_core::protocol::request::{
     GetResponse, NewValue, Outcome, Precedence, PutResponse, RequestError,
 };
 use stator_core::time::{Stamp, WallTime};
-use stator_core::types::{Change, Document, Edit, Head, Seen, TypeError, Update, member_value};
+use stator_core::types::{
+    Change, Document, Edit, Head, Seen, TypeError, Update, check_tallies, member_value,
+};
 
 use super::{BATCH_SIZE, MAX_ATTEMPTS, ROW_STEPS, TypedObject, read_rows};
 use crate::{Db, Error, MEMBER_BYTES};
@@ -98,7 +100,7 @@ impl<'a> Updater<'a> {
             change.push(None, self.update);
         }
         if let Some(since) = self.update.tally_since() {
-            change.check_tally(since)?;
+            check_tallies(&change, since)?;
         }
         let ack = put(self.db, self.key.clone(), change).await?;
         let after = Head::from_state(&written_row(&ack)).live(self.db.now()).cloned();
@@ -133,7 +135,10 @@ impl<'a> Updater<'a> {
         update.apply(before.clone())?;
         if let Some(since) = update.tally_since() {
             for (name, row) in names.iter().zip(&rows) {
-                Change { seen: Some(row.seen()), ..row_change(update, name) }.check_tally(since)?;
+                check_tallies(
+                    &Change { seen: Some(row.seen()), ..row_change(update, name) },
+                    since,
+                )?;
             }
         }
         let mut outcome = UpdateOutcome { before, after: None, ack: None };

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use stator_core::membership::admin::AdminRequest;
-use stator_core::object::ObjectKey;
+use stator_core::object::{Metadata, ObjectKey, Value};
+use stator_core::protocol::request::Precedence;
 use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::types::{Document, Tally, Update};
-use stator_db::{Db, Expiry, Mutation};
+use stator_db::{Db, Expiry, Mutation, Put};
 
 use super::{Drill, SimulatedNode, add, in_field, key, run_drill};
 use crate::inspect::durable_object;
@@ -210,36 +211,75 @@ fn busy_counter_state_stays_bounded() {
     });
 }
 
-/// The delete's context covers a run that its replica has not received, so no marker records that run.
-fn delete_with_context_at_stale_replica(bucket: &'static str) {
-    run_drill(5, 8, |drill| {
+/// The write's context covers the total 60, but its replica has received at most the total 50.
+fn write_with_context_at_stale_replica(bucket: &'static str, is_put: bool, has_first_step: bool) {
+    run_drill(5, 1, move |drill| {
         let key = key(bucket, "quota");
         let nodes = drill.nodes_for(&key);
+        if has_first_step {
+            drill.update(nodes[0], &key, tally(drill, 1, 50), Expiry::Never);
+            drill.wait(1);
+        }
         drill.split(&nodes[2..], 40);
         drill.wait(25);
-        let next = Mutation::Update(tally(drill, 2, 51), Expiry::Never);
-        drill.update(nodes[0], &key, tally(drill, 1, 50), Expiry::Never);
+        let next = Mutation::Update(tally(drill, 3, 61), Expiry::Never);
+        let with_id = Update::Tally(Tally {
+            writer: 8,
+            sequence: 1,
+            total: 5.into(),
+            since: drill.in_seconds(0),
+        });
+        drill.update(nodes[0], &key, with_id.clone(), Expiry::Never);
+        drill.wait(3);
+        drill.update(nodes[0], &key, tally(drill, 2, 60), Expiry::Never);
         let name = key.clone();
         let read = drill.call(nodes[0], async move |db| db.get(&name).await).expect("found");
         let (name, quorum) =
             (key.clone(), QuorumOptions { w: Some(Level::Count(1)), ..QuorumOptions::default() });
-        let delete =
-            async move |db: Db<'_>| db.with_quorum(quorum).delete(name, read.context).await;
-        drill.call(nodes[2], delete).expect("deleted");
+        let write = async move |db: Db<'_>| {
+            let db = db.with_quorum(quorum);
+            if is_put {
+                let value = Value { bytes: "0".into(), metadata: Metadata::default() };
+                let (expiry, precedence) = (Expiry::Never, Precedence::Newest);
+                db.put(Put { key: name, context: read.context, value, expiry, precedence })
+                    .await
+                    .map(drop)
+            } else {
+                db.delete(name, read.context).await.map(drop)
+            }
+        };
+        drill.call(nodes[2], write).expect("written");
         drill.wait(200);
-        if drill.write(nodes[0], &key, next).is_ok() {
-            assert_eq!(drill.get(nodes[0], &key).as_deref(), Ok("1"));
-        }
+        assert!(drill.write(nodes[0], &key, next).is_err(), "{bucket} {is_put} {has_first_step}");
+        assert!(drill.write(nodes[0], &key, Mutation::Update(with_id, Expiry::Never)).is_err());
+        drill.update(nodes[0], &key, add(1), Expiry::Never);
+        assert_eq!(drill.get(nodes[0], &key).as_deref(), Ok("1"));
     });
 }
 
 #[test]
-fn stale_replica_does_not_resurrect_total_with_siblings() {
-    delete_with_context_at_stale_replica("default");
+fn stale_replica_does_not_resurrect_total() {
+    for bucket in ["default", "redis.1"] {
+        for (is_put, has_first_step) in [(false, false), (false, true), (true, false), (true, true)]
+        {
+            write_with_context_at_stale_replica(bucket, is_put, has_first_step);
+        }
+    }
 }
 
 #[test]
-#[ignore = "fails: the delete leaves no marker, so the tally's whole total counts again"]
-fn stale_replica_does_not_resurrect_total_with_last_write_wins() {
-    delete_with_context_at_stale_replica("redis.1");
+fn repeated_first_increment_does_not_count_twice_in_restored_counter() {
+    run_drill(3, 1, |drill| {
+        let (restored, reset) = (key("default", "restored"), key("default", "reset"));
+        let first = tally(drill, 1, 1);
+        drill.update(0, &reset, add(5), Expiry::Never);
+        drill.wait(130);
+        for key in [&restored, &reset] {
+            drill.update(0, key, Update::Set(Document::Counter(40.into())), Expiry::Never);
+        }
+        assert!(drill.write(1, &restored, Mutation::Update(first.clone(), Expiry::Never)).is_err());
+        // The reset would have recorded this increment if it had been applied.
+        drill.update(1, &reset, first, Expiry::Never);
+        assert_eq!(drill.get(0, &reset).as_deref(), Ok("41"));
+    });
 }

@@ -1,0 +1,64 @@
+//! Refuses a client's tally if the counter may already have counted, or deleted, part of its total without a
+//! record of that (rule 24).
+
+use std::time::Duration;
+
+use super::{Change, DEDUP_RETENTION, Edit, RETRY_WINDOW, TypeError, runs};
+use crate::object::{Cell, CounterStep, ObjectState, Writer};
+use crate::time::{Stamp, WallTime};
+
+/// The clock skew between nodes and clients that tallies tolerate.
+const MAX_SKEW: Duration = DEDUP_RETENTION.saturating_sub(RETRY_WINDOW);
+
+fn client_steps(change: &Change) -> impl Iterator<Item = &CounterStep> {
+    change.edits.iter().filter_map(|edit| match edit {
+        Edit::Write(_, Cell::Count(step)) if step.writer == Writer::Client => Some(step),
+        _ => None,
+    })
+}
+
+/// The highest sequence of a run in a row's entries and markers, or 0 if there is no trace of it.
+fn last_sequence(state: &ObjectState, run: u64) -> u64 {
+    let steps = runs::steps_in(state.entries()).chain(runs::deleted(state).map(|(step, _)| *step));
+    steps.filter(|step| step.run == run).map(|step| step.sequence).max().unwrap_or(0)
+}
+
+/// Whether the change continues a client's run that is absent from the state it read.
+pub(crate) fn continues_unseen_run(change: &Change) -> bool {
+    change.seen.as_ref().is_some_and(|seen| {
+        client_steps(change)
+            .any(|step| step.sequence > 1 && last_sequence(&seen.state, step.run) == 0)
+    })
+}
+
+/// Checks the tallies in `change`, whose writers last succeeded or began at `since`.
+pub fn check_tallies(change: &Change, since: WallTime) -> Result<(), TypeError> {
+    let Some(seen) = &change.seen else { return Ok(()) };
+    if client_steps(change).any(|step| may_count_twice(&seen.state, step, since)) {
+        let message = "the counter may already include part of this total, since it was set, deleted, restored or copied: go on with a new writer";
+        return Err(TypeError::Invalid(message.to_owned()));
+    }
+    Ok(())
+}
+
+fn may_count_twice(state: &ObjectState, step: &CounterStep, since: WallTime) -> bool {
+    let may_be_later = |stamp: Stamp| stamp.wall().after(MAX_SKEW) >= since;
+    let mut registers =
+        state.entries().iter().filter(|entry| matches!(entry.cell, Cell::Register(_)));
+    let mut markers = state.entries().iter().filter(|entry| entry.cell.is_marker());
+    let mut blind_deletes =
+        runs::deleted(state).filter(|(step, _)| *step == runs::UNKNOWN_STEPS).map(|(_, at)| *at);
+    match last_sequence(state, step.run) {
+        // A first increment is usually new, so only one that is older than the counter or the delete is refused.
+        0 if step.sequence <= 1 => {
+            let is_restored = markers.next().is_none()
+                && registers.any(|entry| entry.stamp.wall() > since.after(MAX_SKEW));
+            is_restored || blind_deletes.any(|at| at.wall() > since)
+        }
+        // For example, a restore sets the counter to 40 and knows no runs. The writer's next total, 41, would
+        // make it 81. A delete of the restored value can't record the run either.
+        0 => registers.chain(markers).any(|entry| may_be_later(entry.stamp)),
+        // For example, a delete has seen the total 60 but recorded 50. The next total, 61, would count as 11.
+        last => last.saturating_add(1) < step.sequence && blind_deletes.any(may_be_later),
+    }
+}
