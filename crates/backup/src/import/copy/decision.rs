@@ -81,10 +81,12 @@ impl Entry {
     }
 
     /// The entry while `values` are being written, or `None` if the key needs none. The write may never happen,
-    /// so an earlier copy of the key stays on record.
+    /// so an earlier copy of the key stays on record. Or it may happen unnoticed: if the target `is_in_use`, the
+    /// application may then delete it, so the values count as copied.
     pub(super) fn with_intent(
         entry: Option<&Self>,
         values: &[StoredValue],
+        is_in_use: bool,
         now: SystemTime,
     ) -> Option<Self> {
         let mut entry = entry.cloned().or_else(|| (!values.is_empty()).then(Self::default))?;
@@ -93,11 +95,20 @@ impl Entry {
         let is_recognisable = |value: &&StoredValue| !was_copied || !may_have_counter(value);
         entry.written.extend(values.iter().filter(is_recognisable).map(content_hash));
         entry.is_pending = true;
-        entry.is_deleting |= values.is_empty();
-        if was_copied {
+        entry.is_deleting = values.is_empty() || entry.is_deleting && !is_in_use;
+        if was_copied || is_in_use {
             entry.expires_at = entry.expires_at.max(last_expiry(values));
         }
         Some(entry)
+    }
+
+    /// The entry once applications may use the target, if a write of the key has an unknown outcome.
+    pub(super) fn assume_copied(&self) -> Option<Self> {
+        (self.is_pending && !self.written.is_empty()).then(|| Self {
+            expires_at: u64::MAX,
+            is_deleting: false,
+            ..self.clone()
+        })
     }
 
     /// Makes any state of the source count as new.

@@ -59,6 +59,9 @@ pub(super) struct Checkpoint {
     pub(super) needs_listing: bool,
     /// Whether the target had equal objects that the journal didn't know, as after a lost journal.
     pub(super) has_earlier_copy: bool,
+    /// Whether the copy has ever caught up, so that applications may have switched to the target.
+    #[serde(default)]
+    pub(super) is_in_use: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -165,11 +168,24 @@ impl Journal {
     /// Starts over as if every key had changed in the source. A key that was deleted in the target is then a
     /// conflict, and is neither revived nor skipped.
     pub(super) fn forget_sources(&mut self) -> Result<(), Failure> {
-        self.checkpoint = Checkpoint::default();
+        self.checkpoint =
+            Checkpoint { is_in_use: self.checkpoint.is_in_use, ..Checkpoint::default() };
         for (key, entry) in std::mem::take(&mut self.entries) {
             self.append(Record::Key(key, Some(entry.without_source())))?;
         }
         Ok(())
+    }
+
+    /// Records that applications may use the target from now on.
+    pub(super) fn mark_in_use(&mut self) -> Result<(), Failure> {
+        if std::mem::replace(&mut self.checkpoint.is_in_use, true) {
+            return Ok(());
+        }
+        let record =
+            |(&key, entry): (_, &Entry)| Some(Record::Key(key, Some(entry.assume_copied()?)));
+        let records: Vec<Record> = self.entries.iter().filter_map(record).collect();
+        records.into_iter().try_for_each(|record| self.append(record))?;
+        self.sync()
     }
 
     fn append(&mut self, record: Record) -> Result<(), Failure> {

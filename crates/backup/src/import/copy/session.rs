@@ -1,5 +1,6 @@
 //! One run of a copy: reads the source's changes, applies them in batches, and keeps the journal.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
 use std::time::SystemTime;
@@ -203,6 +204,9 @@ impl<'a, P: Progress> Session<'a, P> {
         if let Some(tokens) = self.tokens.as_mut().filter(|_| is_thorough) {
             tokens.raise_above_all(&self.copy.client, self.progress).await?;
         }
+        if self.copy.follow || self.totals.failed == 0 {
+            self.journal.mark_in_use()?;
+        }
         Ok(Ok(()))
     }
 
@@ -343,7 +347,13 @@ impl<'a, P: Progress> Session<'a, P> {
                 self.journal.get(&key).cloned(),
             );
             Ok::<_, ClientError>((
-                KeyChange { key, object, fence: tokens.fence, entry },
+                KeyChange {
+                    key,
+                    object,
+                    fence: tokens.fence,
+                    entry,
+                    is_write_sent: Cell::new(false),
+                },
                 tokens.version,
             ))
         };
@@ -353,9 +363,10 @@ impl<'a, P: Progress> Session<'a, P> {
             tokens.max_version = versions.into_iter().fold(tokens.max_version, u64::max);
             tokens.raise_above_seen(&copy.client).await;
         }
+        let is_in_use = self.journal.checkpoint.is_in_use;
         for change in &changes {
             let (entry, values) = (change.entry.as_ref(), &change.object.values);
-            if let Some(intent) = Entry::with_intent(entry, values, SystemTime::now()) {
+            if let Some(intent) = Entry::with_intent(entry, values, is_in_use, SystemTime::now()) {
                 self.journal.set(&change.key, Some(intent))?;
             }
         }
@@ -369,9 +380,20 @@ impl<'a, P: Progress> Session<'a, P> {
             return Ok(());
         }
         let changes = self.prepare_batch().await?;
+        let result = self.apply(&changes).await;
+        // Withdraw the intents that had no effect, or the next run would have to name their keys.
+        for change in changes.iter().filter(|change| !change.is_write_sent.get()) {
+            if self.journal.get(&change.key).is_some_and(|entry| entry.is_pending) {
+                self.journal.set(&change.key, change.entry.clone())?;
+            }
+        }
+        result
+    }
+
+    async fn apply(&mut self, changes: &[KeyChange]) -> Result<(), Failure> {
         let Self { copy, totals, progress, writer, journal, failed, .. } = self;
         let mut results = stream::iter(changes)
-            .map(async |change| (writer.apply(&change).await, change))
+            .map(async |change| (writer.apply(change).await, change))
             .buffer_unordered(copy.jobs);
         while let Some((result, change)) = results.next().await {
             totals.read += 1;
@@ -393,7 +415,7 @@ impl<'a, P: Progress> Session<'a, P> {
                     {
                         progress.warn(&format!("{} was deleted from the source, but stays in the target, where it has changed", format_key(&change.key)));
                     }
-                    let Err(conflict) = count(decision, &change, totals) else { continue };
+                    let Err(conflict) = count(decision, change, totals) else { continue };
                     conflict
                 }
                 Err(error) => writer.store.classify(&copy.target, error).await,

@@ -1,5 +1,6 @@
 //! Applies one key's state to the target.
 
+use std::cell::Cell;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -25,6 +26,7 @@ pub(super) struct KeyChange {
     /// The source's fence, or 0.
     pub(super) fence: u64,
     pub(super) entry: Option<Entry>,
+    pub(super) is_write_sent: Cell<bool>,
 }
 
 pub(super) struct Writer {
@@ -68,6 +70,7 @@ impl Writer {
             ));
         }
         if decision != Decision::Equal || needs_fence {
+            change.is_write_sent.set(true);
             if !self
                 .write(name, &change.object, &existing, needs_fence.then_some(change.fence))
                 .await?

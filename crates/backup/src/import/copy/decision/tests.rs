@@ -56,7 +56,8 @@ fn typed_values_are_finished_but_not_adopted() {
     );
 
     let whole = typed(r#"["a","b"]"#);
-    let interrupted = Entry::with_intent(None, &whole, UNIX_EPOCH).expect("there is a value");
+    let interrupted =
+        Entry::with_intent(None, &whole, false, UNIX_EPOCH).expect("there is a value");
     assert_eq!(decide(&interrupted, &whole, r#"["a"]"#), Decision::Replace);
     assert_eq!(decide(&interrupted, &whole, r#"["a","c"]"#), Decision::Conflict);
     assert_eq!(decide(&interrupted, &[], r#"["a"]"#), Decision::Conflict);
@@ -69,10 +70,10 @@ fn typed_values_are_finished_but_not_adopted() {
     ] {
         let copied = Entry::new(&typed(first), &typed(first));
         let interrupted =
-            Entry::with_intent(Some(&copied), &typed(second), UNIX_EPOCH).expect("an entry");
+            Entry::with_intent(Some(&copied), &typed(second), false, UNIX_EPOCH).expect("an entry");
         assert_eq!(decide(&interrupted, &typed(second), target), Decision::Conflict, "{target}");
         assert_eq!(decide(&interrupted, &typed(second), first), Decision::Replace, "{first}");
-        let deleting = Entry::with_intent(Some(&copied), &[], UNIX_EPOCH).expect("an entry");
+        let deleting = Entry::with_intent(Some(&copied), &[], false, UNIX_EPOCH).expect("an entry");
         assert_eq!(decide(&deleting, &typed(second), target), Decision::Conflict, "{target}");
     }
 }
@@ -84,7 +85,7 @@ fn interrupted_renewal_does_not_hide_delete() {
         |seconds| [StoredValue { expiry: Expiry::At(at(seconds)), ..StoredValue::default() }];
     let copied = Entry::new(&session(10), &session(10));
     let decide_later = |interrupted_at| {
-        let entry = Entry::with_intent(Some(&copied), &session(3_600), at(interrupted_at));
+        let entry = Entry::with_intent(Some(&copied), &session(3_600), false, at(interrupted_at));
         decide(entry.as_ref(), &session(3_600), &[], false, at(30))
     };
     assert_eq!([decide_later(5), decide_later(20)], [Decision::Conflict, Decision::Replace]);
@@ -102,6 +103,7 @@ enum Step {
     /// A new run, which may find the target empty.
     Resume,
     LoseJournal,
+    CatchUp,
 }
 
 /// One key in both buckets, and the facts that the copy can't see.
@@ -110,8 +112,9 @@ struct Model {
     source: Vec<StoredValue>,
     target: Vec<StoredValue>,
     entry: Option<Entry>,
-    /// Whether a copy of the key has finished since the source last deleted it.
+    /// Whether the application may have seen a copy of the key since the source last deleted it.
     was_copied: bool,
+    is_in_use: bool,
     history: Vec<Step>,
 }
 
@@ -130,12 +133,21 @@ impl Model {
             }
             Step::Resume => {}
             Step::LoseJournal => (self.entry, self.was_copied) = (None, false),
+            Step::CatchUp => {
+                let assumed = self.entry.as_ref().and_then(Entry::assume_copied);
+                (self.entry, self.is_in_use) = (assumed.or(self.entry.take()), true);
+                self.was_copied |= self.source.first().is_some_and(|source| {
+                    self.entry.is_some()
+                        && self.target.iter().any(|value| value.value == source.value)
+                });
+            }
         }
     }
 
     fn copy(&mut self, step: Step) {
         let (history, old_entry) = (&self.history, self.entry.clone());
-        self.entry = Entry::with_intent(old_entry.as_ref(), &self.source, UNIX_EPOCH);
+        self.entry =
+            Entry::with_intent(old_entry.as_ref(), &self.source, self.is_in_use, UNIX_EPOCH);
         if step == Step::DieBeforeWrite {
             return;
         }
@@ -153,10 +165,16 @@ impl Model {
                 ..value.clone()
             };
             self.target = self.source.iter().map(write).collect();
+            self.was_copied |= self.is_in_use && !self.source.is_empty();
         }
         let is_undisturbed = !history
             .iter()
             .any(|step| matches!(step, Step::PutTarget | Step::DeleteTarget | Step::LoseJournal));
+        // A crash leaves it open whether an application has deleted the key.
+        let has_crashed =
+            history.iter().any(|step| matches!(step, Step::DieBeforeWrite | Step::DieAfterWrite));
+        let is_undisturbed =
+            is_undisturbed && !(self.is_in_use && has_crashed && self.target.is_empty());
         let is_applied = !matches!(decision, Decision::Keep | Decision::Conflict);
         assert!(is_applied || !is_undisturbed, "{decision:?} without another writer: {history:?}");
         if step == Step::Copy && is_applied {
@@ -179,6 +197,7 @@ impl Model {
             DieAfterWrite,
             Resume,
             LoseJournal,
+            CatchUp,
         ];
         for step in steps.into_iter().filter(|step| depth > 0 && self.history.last() != Some(step))
         {
