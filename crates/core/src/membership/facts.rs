@@ -194,12 +194,6 @@ impl Facts {
             && !self.change.dead.contains(&node)
     }
 
-    /// The nodes that have just left, and have handed everything over.
-    pub fn departed(&self) -> impl Iterator<Item = NodeId> {
-        let previous = self.change.previous.iter().flat_map(|ring| ring.members.keys().copied());
-        previous.filter(|&node| self.has_just_left(node) && !self.is_leaving(node))
-    }
-
     /// The newest ring and the one before it, unless the change is known to be settled.
     pub fn active_change(&self) -> Option<(&Arc<Ring>, &Arc<Ring>)> {
         let (ring, previous) = (self.ring.as_ref()?, self.change.previous.as_ref()?);

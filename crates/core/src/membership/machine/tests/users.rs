@@ -223,26 +223,3 @@ fn types_require_full_upgrade_and_block_old_joiners() {
     let version = world.version(id(2)) + 1;
     assert_refused(&world.commit(id(2), version), is_too_old);
 }
-
-#[test]
-fn restored_users_expel_departed_node() {
-    let mut lost = World::cluster(1, 1);
-    assert!(add(&mut lost, 1).is_ok());
-    let restore = || AdminRequest::MergeAccess(Box::new(lost.facts(id(1)).access.clone()));
-    let is_expelled = |world: &World, node| {
-        world.nodes[&id(node)].view.as_ref().is_some_and(|view| view.dead.contains(&id(4)))
-    };
-
-    let mut world = World::cluster(1, 4);
-    let leave = AdminRequest::Stage { node: id(4), change: StagedChange::Leave };
-    assert!(world.call(id(1), leave).is_ok());
-    assert_committed(&world.commit(id(1), 3));
-    world.run(Duration::from_mins(1));
-    assert!(world.call(id(1), AdminRequest::MergeAccess(Box::default())).is_ok());
-    assert!(!is_expelled(&world, 1), "there is no new user");
-
-    world.kill(id(4));
-    assert!(world.call(id(1), restore()).is_ok());
-    world.run(Duration::from_secs(5));
-    assert!((1..=3).all(|node| is_expelled(&world, node)));
-}
