@@ -122,6 +122,7 @@ impl Get {
             required_epoch: None,
             has_deadline_timer: false,
         });
+        cx.peers.on_read();
         for &node in &initial {
             get.read_with_role(Role::from_primaries(primaries, node), node, cx);
         }
@@ -268,13 +269,26 @@ impl Get {
 
     /// Hedges a slow read by contacting one more replica.
     fn on_hedge(&mut self, cx: &mut StepContext<'_>) -> GetProgress {
+        let RequestInfo { id: request, started_at, deadline } = self.info;
+        let late_peers: Nodes = self.responses.pending().map(|(peer, _)| peer).collect();
+        if !self.has_deadline_timer {
+            // This is the first hedge timer, so these peers were asked at the start.
+            cx.peers.record_late_read(
+                cx.now.instant,
+                &late_peers,
+                cx.now.instant.since(started_at),
+            );
+        }
         self.set_deadline_timer(cx);
         let Some(index) = self.spare.iter().position(|&node| self.may_hedge_to(node, cx)) else {
             self.set_hedge_timer(cx);
             return GetProgress::Waiting;
         };
+        if let Err(at) = cx.peers.try_hedge(cx.now.instant, started_at, deadline, &late_peers) {
+            cx.set_timer(at, Timer::Hedge(request));
+            return GetProgress::Waiting;
+        }
         let to = self.spare.remove(index);
-        let request = self.info.id;
         cx.out.push(Effect::Observe(Observation::Hedged { request, to }));
         self.tally.expect(to, self.role_of(to));
         if to == cx.view.me {
@@ -284,7 +298,11 @@ impl Get {
             let kind = if self.responses.has_state() { ReadKind::Digest } else { ReadKind::State };
             self.send_read(to, kind, cx);
         }
-        self.set_hedge_timer(cx);
+        if !self.spare.is_empty() {
+            // The others are late already.
+            let at = cx.peers.read_hedge_deadline(cx.now.instant, std::iter::once(to));
+            cx.set_timer(at, Timer::Hedge(request));
+        }
         self.advance(cx)
     }
 
@@ -301,8 +319,7 @@ impl Get {
     /// Sets the hedge timer if a spare replica remains, and returns when it fires.
     fn set_hedge_timer(&self, cx: &mut StepContext<'_>) -> Option<Instant> {
         self.spare.first()?;
-        let at =
-            cx.peers.hedge_deadline(cx.now.instant, RequestKind::Read, self.tally.outstanding());
+        let at = cx.peers.read_hedge_deadline(cx.now.instant, self.tally.outstanding());
         cx.set_timer(at, Timer::Hedge(self.info.id));
         Some(at)
     }

@@ -18,13 +18,13 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use super::distance;
-use super::probes::Probes;
+use super::probes::{PROBE_INTERVAL, Probes};
 use crate::collections::{NodeMap, Nodes};
 use crate::identity::NodeId;
 use crate::object::ObjectKey;
 use crate::ring::Ring;
 use crate::ring::view::{Suspicion, View};
-use crate::time::Instant;
+use crate::time::{Deadline, Instant};
 use crate::token::Partition;
 
 /// A shard's view of its peers' health, based on its own traffic.
@@ -39,6 +39,8 @@ pub struct Peers {
     latencies: NodeMap<[LatencyEstimate; 3]>,
     /// The members outside this node's zone.
     in_other_zones: NodeMap<()>,
+    /// The reads that must still start to pay for recent hedges.
+    hedge_debt: u32,
     pub probes: Probes,
 }
 
@@ -60,6 +62,11 @@ const SUSPICION_PERIOD: Duration = Duration::from_secs(2);
 /// A peer is distant if its round trip exceeds twice the nearest peer's plus this margin. The margin allows
 /// for queueing delay.
 const DISTANT_MICROS: u64 = 5_000;
+
+/// At most one read in this many is hedged, so that hedges can't feed an overload.
+const READS_PER_HEDGE: u32 = 10;
+/// How many hedges may exceed that rate. Enough for the reads in flight when a replica pauses.
+const MAX_HEDGE_BURST: u32 = 256;
 
 /// A healthy node that a request could be sent to.
 #[derive(Clone, Copy)]
@@ -299,6 +306,57 @@ impl Peers {
             .map_or(default, |estimate| estimate.hedge_delay_micros(now, round_trip))
     }
 
+    /// When to hedge a read that waits for `peers`. Another read is harmless, so unlike
+    /// [`Self::hedge_deadline`], this goes by the round trip if a peer has no recent reads.
+    pub fn read_hedge_deadline(
+        &self,
+        now: Instant,
+        peers: impl Iterator<Item = NodeId>,
+    ) -> Instant {
+        let delay = |peer| match (self.latency(peer, RequestKind::Read), self.probes.status(peer).1)
+        {
+            (Some(estimate), round_trip) if estimate.is_fresh(now) => {
+                estimate.hedge_delay_micros(now, round_trip)
+            }
+            (_, 0) => LatencyEstimate::UNKNOWN_MICROS,
+            (_, round_trip) => 2 * round_trip + LatencyEstimate::MIN_MICROS,
+        };
+        let max_delay = peers.map(delay).max().unwrap_or(LatencyEstimate::UNKNOWN_MICROS);
+        Instant::from_micros(now.as_micros().saturating_add(max_delay))
+    }
+
+    /// Credits a new read to the hedge budget.
+    pub const fn on_read(&mut self) {
+        self.hedge_debt = self.hedge_debt.saturating_sub(1);
+    }
+
+    /// Decides whether to hedge a read that began at `started_at`, and still waits for `late_peers`. If not,
+    /// returns when to ask again.
+    pub fn try_hedge(
+        &mut self,
+        now: Instant,
+        started_at: Instant,
+        deadline: Deadline,
+        late_peers: &[NodeId],
+    ) -> Result<(), Instant> {
+        let elapsed = now.since(started_at);
+        let halfway = started_at.after(deadline.remaining(started_at) / 2);
+        if self.hedge_debt < MAX_HEDGE_BURST * READS_PER_HEDGE {
+            self.hedge_debt += READS_PER_HEDGE;
+        } else if now < halfway && !late_peers.iter().any(|&peer| self.probes.is_slow(peer)) {
+            return Err(now.after(elapsed.max(PROBE_INTERVAL)).min(halfway));
+        }
+        Ok(())
+    }
+
+    /// Records that `peers` have not responded to a read after `elapsed`. Their responses will probably come too
+    /// late to be measured, so this steers later reads away from them.
+    pub fn record_late_read(&mut self, now: Instant, peers: &[NodeId], elapsed: Duration) {
+        for &peer in peers {
+            self.record_latency(now, peer, RequestKind::Read, elapsed);
+        }
+    }
+
     fn latency(&self, peer: NodeId, kind: RequestKind) -> Option<&LatencyEstimate> {
         Some(&self.latencies.get(peer)?[kind as usize]).filter(|estimate| estimate.samples > 0)
     }
@@ -354,7 +412,11 @@ impl LatencyEstimate {
     /// The estimate, decayed up to `now`.
     #[inline]
     fn decayed(&self, now: Instant) -> Self {
-        if now < self.last_sample_at.after(Self::HALF_LIFE) { *self } else { self.decay(now) }
+        if self.is_fresh(now) { *self } else { self.decay(now) }
+    }
+
+    fn is_fresh(&self, now: Instant) -> bool {
+        now < self.last_sample_at.after(Self::HALF_LIFE)
     }
 
     #[cold]
@@ -370,8 +432,7 @@ impl LatencyEstimate {
         let Self { mean_micros, deviation_micros, .. } = self.decayed(now);
         let margin = 4.0 * deviation_micros;
         // A decayed estimate is too low to be trusted.
-        let is_fresh = now < self.last_sample_at.after(Self::HALF_LIFE);
-        let min = if is_fresh { Self::MIN_MICROS } else { Self::UNKNOWN_MICROS };
+        let min = if self.is_fresh(now) { Self::MIN_MICROS } else { Self::UNKNOWN_MICROS };
         truncate_micros(mean_micros + margin).max(round_trip + min)
     }
 
@@ -432,6 +493,22 @@ mod tests {
         assert!(!peers.is_healthy(&view, Instant::default(), PEER));
         assert!(peers.is_reachable(&view, PEER), "a doubted peer is still reachable");
         assert_eq!(peers.doubted(&view, Instant::default(), &[PEER]), [PEER]);
+    }
+
+    #[test]
+    fn hedges_are_capped_until_half_of_timeout() {
+        let (mut peers, start) = (Peers::default(), Instant::default());
+        let deadline = Deadline::after(start, Duration::from_secs(2));
+        let mut count_hedges = |millis| {
+            let now = start.after(Duration::from_millis(millis));
+            let is_hedged = |_: &u32| {
+                peers.on_read();
+                peers.try_hedge(now, start, deadline, &[PEER]).is_ok()
+            };
+            (0..10_000).filter(is_hedged).count()
+        };
+        assert!((1_250..1_260).contains(&count_hedges(5)));
+        assert_eq!([count_hedges(999), count_hedges(1_000)], [1_000, 10_000]);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 
 use super::routing::Attempts;
 use super::{Call, Executor, Host, IncomingPaxos, PendingRequest, Requester, StrongKeys};
+use crate::collections::Nodes;
 use crate::identity::NodeId;
 use crate::object::{Ballot, ObjectKey, StrongState};
 use crate::peers::{RequestKind, TieBreak};
@@ -94,7 +95,8 @@ impl StrongKeys {
             cx.send(state_node, message(strong::PaxosRequest::Read));
         }
         let peers = [state_node, ballot_node].into_iter().filter(|&node| node != me);
-        let at = cx.peers.hedge_deadline(cx.now.instant, RequestKind::Read, peers);
+        let at = cx.peers.read_hedge_deadline(cx.now.instant, peers);
+        cx.peers.on_read();
         cx.set_timer(at, Timer::Retry(request));
         if state_node == me {
             let (requester, body) =
@@ -143,15 +145,51 @@ impl StrongKeys {
         }
     }
 
+    /// Hedges a slow fast read through a proposer other than the late owners.
+    pub(super) fn hedge_fast_read(&mut self, id: RequestId, host: &mut Host<'_, '_>) {
+        let Some(PendingRequest { executor: Executor::FastRead(read), call }) =
+            self.requests.get(&id)
+        else {
+            return;
+        };
+        let (mut cx, FastReadTargets { state_node, ballot_node }) = (host.cx(), read.targets);
+        let late = [
+            read.state.is_none().then_some(state_node),
+            read.ballot.is_none().then_some(ballot_node),
+        ];
+        let late_peers: Nodes =
+            late.into_iter().flatten().filter(|&node| node != cx.view.me).collect();
+        match cx.peers.try_hedge(
+            cx.now.instant,
+            call.info.started_at,
+            call.info.deadline,
+            &late_peers,
+        ) {
+            Ok(()) => {
+                cx.peers.record_late_read(
+                    cx.now.instant,
+                    &late_peers,
+                    cx.now.instant.since(call.info.started_at),
+                );
+                self.route_fast_read(id, Attempts::without(late_peers), host);
+            }
+            Err(at) => cx.set_timer(at, Timer::Retry(id)),
+        }
+    }
+
     /// Falls back to the key's proposer, if the request is still a fast read.
     pub(super) fn abort_fast_read(&mut self, id: RequestId, host: &mut Host<'_, '_>) {
+        self.route_fast_read(id, Attempts::default(), host);
+    }
+
+    fn route_fast_read(&mut self, id: RequestId, attempts: Attempts, host: &mut Host<'_, '_>) {
         if self
             .requests
             .get(&id)
             .is_some_and(|pending| matches!(pending.executor, Executor::FastRead(_)))
             && let Some(pending) = self.requests.remove(&id)
         {
-            self.route(pending.call, Work::Read, Attempts::default(), host);
+            self.route(pending.call, Work::Read, attempts, host);
         }
     }
 }

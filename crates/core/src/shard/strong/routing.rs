@@ -34,6 +34,13 @@ pub(super) struct Attempts {
     slow: Option<NodeId>,
 }
 
+impl Attempts {
+    /// Rules out `nodes` as proposers.
+    pub(super) const fn without(nodes: Nodes) -> Self {
+        Self { nodes, slow: None }
+    }
+}
+
 /// The size of a majority, and the number of reachable owners.
 #[derive(Clone, Copy, Debug)]
 struct Majority {
@@ -137,7 +144,7 @@ impl StrongKeys {
         let Some(PendingRequest { call, executor: Executor::Forwarded(forwarded) }) =
             self.requests.get_mut(&id)
         else {
-            return self.abort_fast_read(id, host);
+            return self.hedge_fast_read(id, host);
         };
         if forwarded.work == Work::Read
             && next_proposer(&call.key, &forwarded.attempts.nodes, &host.cx()).is_some()
