@@ -11,7 +11,7 @@ use crate::identity::NodeId;
 
 pub use node_map::NodeMap;
 pub use node_set::NodeSet;
-pub(crate) use table::{Table, TableKey, hash_store_key};
+pub(crate) use table::{KeyHasher, Table, TableKey, hash_number};
 
 /// A list of nodes, with inline capacity for a partition's three primaries and six fallbacks.
 pub type Nodes = SmallVec<[NodeId; 9]>;

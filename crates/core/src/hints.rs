@@ -23,6 +23,7 @@ pub use record::{Hint, HintKey};
 pub use store::HintPage;
 use store::StoredHints;
 
+use crate::collections::KeyHasher;
 use crate::encoded::EncodedState;
 use crate::identity::NodeId;
 use crate::object::{ObjectDigest, ObjectKey, ObjectState};
@@ -30,6 +31,7 @@ use crate::protocol::effect::{Effect, Effects, Ticket};
 use crate::protocol::observe::Observation;
 use crate::protocol::store::ReadStore;
 use crate::random::Random;
+use crate::replica::Buffer;
 use crate::replica::{Actors, CommitQueue, Durability, MergeError, Unreadable, Waiter};
 use crate::time::WallTime;
 use crate::token::{Partition, PartitionCount};
@@ -92,7 +94,7 @@ impl Hints {
     pub fn new(random: Random, limits: HintLimits) -> Self {
         Self {
             limits,
-            stored: StoredHints::default(),
+            stored: StoredHints { unsynced: Buffer::new(KeyHasher::new(&random)) },
             index: HintIndex::default(),
             actors: Actors::new(random),
         }

@@ -89,6 +89,7 @@ use self::read::OldState;
 use self::rows::{ObjectBuffer, Rows};
 use self::scrub::Scrub;
 use self::trees::{ObjectCounts, Trees};
+use crate::collections::KeyHasher;
 use crate::encoded::{EncodedState, Manifest};
 use crate::identity::ActorId;
 use crate::lifecycle::Lifecycles;
@@ -166,13 +167,14 @@ impl Unreadable {
 }
 
 impl Replica {
-    /// Creates the replicas of a starting shard, with an object cache of `cache_bytes`. All actor ids will be
+    /// Creates the replicas of a starting shard, whose object cache and indexes share `cache_bytes`. All actor ids will be
     /// new (rule 1).
     pub fn new(random: Random, cache_bytes: u64) -> Self {
+        let hasher = KeyHasher::new(&random);
+        let cache = ObjectCache::new(cache_bytes, hasher);
         Self {
             actors: Actors::new(random),
-            buffer: Buffer::default(),
-            cache: ObjectCache::with_capacity(cache_bytes),
+            buffer: Buffer::new(hasher),
             stamps: Stamps::default(),
             commits: CommitQueue::default(),
             limits: ReplicaLimits::DEFAULT,
@@ -180,15 +182,20 @@ impl Replica {
             scrub: Scrub::default(),
             lifecycles: Arc::default(),
             key_indexes: KeyIndexes::default(),
-            member_indexes: MemberIndexes::with_capacity(cache_bytes),
+            member_indexes: MemberIndexes::with_capacity(cache.max_lent_bytes()),
+            cache,
             expiry: Expiry::default(),
             collector: Collector::default(),
             quarantine: Quarantine::default(),
             now: Now::default(),
             rounds: Rounds::default(),
-            unsynced_strong: strong::Unsynced::default(),
+            unsynced_strong: strong::Unsynced::new(hasher),
             changes: ChangeLogs::default(),
         }
+    }
+
+    pub(crate) const fn loaded_bytes(&self) -> usize {
+        self.cache.loaded_bytes
     }
 
     /// The actor id under which this node mints in a partition; none if it has minted nothing yet.
@@ -319,7 +326,13 @@ impl Replica {
             self.mark_written(key, before, after);
         }
         if key.is_member() {
-            self.member_indexes.on_write(key, before, after.map(|after| after.encoded));
+            self.member_indexes.on_write(
+                key,
+                before,
+                after.map(|after| after.encoded),
+                self.now.instant,
+            );
+            self.cache.lend(self.member_indexes.bytes());
         }
         let ticket = self.commits.write(batch, out);
         self.changes.on_written(ticket, entry);

@@ -314,6 +314,11 @@ impl Shard {
         self.requests.len() + self.postponed.len() + self.strong.request_count()
     }
 
+    /// A wrapping counter of the bytes that reads have loaded from the store.
+    pub const fn loaded_bytes(&self) -> usize {
+        self.shared.replica.loaded_bytes()
+    }
+
     /// Number of states that are not on disk yet.
     pub fn unsynced_count(&self) -> usize {
         self.shared.replica.unsynced_count() + self.shared.hints.stored.unsynced.len()

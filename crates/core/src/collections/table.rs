@@ -1,69 +1,90 @@
-//! A hash map for keys that are already well distributed, such as tokens and consecutive ids.
+//! A hash map for consecutive ids, and for clients' keys.
 
 use std::fmt;
 
 use bytes::Bytes;
 use hashbrown::hash_table::{Entry, HashTable};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::object::{ObjectKey, StoreKey};
+use crate::random::Random;
 use crate::token::Partition;
+
+/// Hashes keys that clients choose. Their tokens won't do, since MD5 collisions can be made, so it hashes the
+/// whole key with a secret seed.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct KeyHasher(u64);
+
+impl KeyHasher {
+    pub(crate) fn new(random: &Random) -> Self {
+        Self(random.child("key hashes").bits())
+    }
+
+    #[inline]
+    pub(crate) fn hash(self, key: &[u8]) -> u64 {
+        xxh3_64_with_seed(key, self.0)
+    }
+}
+
+impl fmt::Debug for KeyHasher {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("KeyHasher")
+    }
+}
 
 /// A key of a [`Table`].
 pub(crate) trait TableKey: Clone + Ord {
-    /// Bits that differ between most keys.
-    fn bits(&self) -> u64;
+    fn table_hash(&self, hasher: KeyHasher) -> u64;
+}
 
-    /// Fibonacci hashing, which spreads consecutive numbers evenly.
-    fn table_hash(&self) -> u64 {
-        self.bits().wrapping_mul(0x9e37_79b9_7f4a_7c15)
-    }
+/// Fibonacci hashing, which spreads consecutive numbers evenly.
+pub(crate) const fn hash_number(number: u64) -> u64 {
+    number.wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
 impl TableKey for Partition {
     /// Mixes the bits, because a shard has every nth partition and so their low bits may all be equal.
-    fn bits(&self) -> u64 {
-        u64::from(self.get()).wrapping_mul(0x9e37_79b9) >> 16
+    fn table_hash(&self, _: KeyHasher) -> u64 {
+        hash_number(u64::from(self.get()).wrapping_mul(0x9e37_79b9) >> 16)
     }
 }
 
 impl TableKey for ObjectKey {
-    fn bits(&self) -> u64 {
-        self.token().get() as u64
+    fn table_hash(&self, hasher: KeyHasher) -> u64 {
+        self.store_key().table_hash(hasher)
     }
 }
 
 impl TableKey for Bytes {
-    fn bits(&self) -> u64 {
-        hash_store_key(self)
+    fn table_hash(&self, hasher: KeyHasher) -> u64 {
+        hasher.hash(self)
     }
 }
 
 impl TableKey for StoreKey {
-    fn bits(&self) -> u64 {
-        hash_store_key(self.as_bytes())
-    }
-}
-
-/// Hashes the store key of an object or hint. Bytes 8 to 23 of such a key include the lower half of its
-/// token.
-#[inline]
-pub(crate) fn hash_store_key(key: &[u8]) -> u64 {
-    match key.get(8..).and_then(<[u8]>::first_chunk) {
-        Some(bytes) => {
-            let bits = u128::from_ne_bytes(*bytes);
-            bits as u64 ^ (bits >> 64) as u64
-        }
-        None => xxh3_64(key),
+    fn table_hash(&self, hasher: KeyHasher) -> u64 {
+        hasher.hash(self.as_bytes())
     }
 }
 
 #[derive(Clone)]
-pub(crate) struct Table<K, V>(HashTable<(K, V)>);
+pub(crate) struct Table<K, V>(HashTable<(K, V)>, KeyHasher);
 
+/// A table for keys that clients don't choose.
 impl<K, V> Default for Table<K, V> {
     fn default() -> Self {
-        Self(HashTable::new())
+        Self::with_hasher(KeyHasher::default())
+    }
+}
+
+impl<K, V> Table<K, V> {
+    pub(crate) const fn with_hasher(hasher: KeyHasher) -> Self {
+        Self(HashTable::new(), hasher)
+    }
+
+    /// Removes and returns all entries.
+    pub(crate) fn take(&mut self) -> Self {
+        std::mem::replace(self, Self::with_hasher(self.1))
     }
 }
 
@@ -81,18 +102,22 @@ impl<K: TableKey, V> Table<K, V> {
         if self.0.is_empty() {
             return None;
         }
-        self.0.find(key.table_hash(), |entry| entry.0 == *key).map(|entry| &entry.1)
+        self.0.find(key.table_hash(self.1), |entry| entry.0 == *key).map(|entry| &entry.1)
     }
 
     #[inline]
     pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
-        self.0.find_mut(key.table_hash(), |entry| entry.0 == *key).map(|entry| &mut entry.1)
+        self.0.find_mut(key.table_hash(self.1), |entry| entry.0 == *key).map(|entry| &mut entry.1)
     }
 
     /// Returns the previous value.
     #[inline]
     pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
-        match self.0.entry(key.table_hash(), |entry| entry.0 == key, |entry| entry.0.table_hash()) {
+        match self.0.entry(
+            key.table_hash(self.1),
+            |entry| entry.0 == key,
+            |entry| entry.0.table_hash(self.1),
+        ) {
             Entry::Occupied(mut entry) => Some(std::mem::replace(&mut entry.get_mut().1, value)),
             Entry::Vacant(entry) => {
                 entry.insert((key, value));
@@ -103,7 +128,7 @@ impl<K: TableKey, V> Table<K, V> {
 
     #[inline]
     pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
-        let entry = self.0.find_entry(key.table_hash(), |entry| entry.0 == *key).ok()?;
+        let entry = self.0.find_entry(key.table_hash(self.1), |entry| entry.0 == *key).ok()?;
         Some(entry.remove().0.1)
     }
 

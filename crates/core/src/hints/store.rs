@@ -20,7 +20,7 @@ pub struct HintPage {
 }
 
 /// The stored hints, plus changes that are not yet on disk. `None` marks a deleted hint.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct StoredHints {
     pub(crate) unsynced: Buffer<Option<Hint>>,
 }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::collections::TableKey;
+use crate::collections::{KeyHasher, TableKey, hash_number};
 use crate::encoded::EncodedState;
 use crate::identity::{BootNumber, NodeId};
 use crate::merkle::{BranchSet, LeafIndex, TreeSum};
@@ -52,14 +52,14 @@ impl RequestId {
 }
 
 impl TableKey for RequestId {
-    fn bits(&self) -> u64 {
-        self.0
+    fn table_hash(&self, _: KeyHasher) -> u64 {
+        hash_number(self.0)
     }
 }
 
 impl TableKey for (NodeId, RequestId) {
-    fn bits(&self) -> u64 {
-        self.0.get() ^ self.1.0
+    fn table_hash(&self, _: KeyHasher) -> u64 {
+        hash_number(self.0.get() ^ self.1.0)
     }
 }
 

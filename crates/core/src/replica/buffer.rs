@@ -7,7 +7,7 @@ use bytes::Bytes;
 use hashbrown::HashTable;
 
 use super::commits::CommitQueue;
-use crate::collections::hash_store_key;
+use crate::collections::KeyHasher;
 use crate::protocol::effect::Ticket;
 use crate::protocol::store::KeyRange;
 
@@ -20,6 +20,7 @@ pub(crate) struct Buffer<V> {
     released: usize,
     /// The sequence number of each key's newest write.
     newest: HashTable<usize>,
+    hasher: KeyHasher,
 }
 
 #[derive(Clone, Debug)]
@@ -33,13 +34,11 @@ struct Write<V> {
     ticket: Ticket,
 }
 
-impl<V> Default for Buffer<V> {
-    fn default() -> Self {
-        Self { writes: VecDeque::new(), released: 0, newest: HashTable::new() }
-    }
-}
-
 impl<V> Buffer<V> {
+    pub(crate) const fn new(hasher: KeyHasher) -> Self {
+        Self { writes: VecDeque::new(), released: 0, newest: HashTable::new(), hasher }
+    }
+
     pub(crate) fn get(&self, key: &Bytes) -> Option<&V> {
         self.find(key)?.value.as_ref()
     }
@@ -54,13 +53,13 @@ impl<V> Buffer<V> {
             return None;
         }
         let write = |seq: &usize| &self.writes[seq - self.released];
-        self.newest.find(hash_store_key(key), |seq| write(seq).key == *key).map(write)
+        self.newest.find(self.hasher.hash(key), |seq| write(seq).key == *key).map(write)
     }
 
     /// Keeps a value until `ticket` is synced. `ticket` must be above all earlier ones.
     pub(crate) fn insert(&mut self, key: Bytes, value: V, ticket: Ticket) {
-        let Self { writes, released, newest } = self;
-        let (hash, seq) = (hash_store_key(&key), *released + writes.len());
+        let Self { writes, released, newest, hasher } = self;
+        let (hash, seq) = (hasher.hash(&key), *released + writes.len());
         match newest.find_mut(hash, |other| writes[other - *released].key == key) {
             Some(replaced) => writes[std::mem::replace(replaced, seq) - *released].value = None,
             None => {
@@ -145,7 +144,7 @@ mod tests {
         fn matches_ordered_map_model(
             steps in prop::collection::vec((arb_key(), arb_key(), arb_key(), 0..20_u64), 0..100),
         ) {
-            let (mut buffer, mut model) = (Buffer::default(), BTreeMap::new());
+            let (mut buffer, mut model) = (Buffer::new(KeyHasher::default()), BTreeMap::new());
             for (seq, (key, from, to, lag)) in (1_u64..).zip(steps) {
                 buffer.insert(key.clone(), seq, Ticket(seq));
                 model.insert(key, seq);

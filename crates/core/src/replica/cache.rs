@@ -15,6 +15,7 @@ use std::fmt;
 use bytes::Bytes;
 
 use super::StoreKey;
+use crate::collections::KeyHasher;
 use crate::encoded::{EncodedState, Manifest};
 use crate::merkle::TreeSum;
 use crate::object::{ObjectDigest, ObjectState};
@@ -28,6 +29,8 @@ pub(super) const MAX_CACHED_STATE_BYTES: usize = 4 << 10;
 /// rehashed when it grows, which would stall the shard if one segment held millions of objects.
 const SEGMENT_BYTES: u64 = 1 << 20;
 const MAX_SEGMENTS: u64 = 256;
+/// A segment keeps one of this many parts of its memory when it lends the rest to indexes.
+const KEPT_DIVISOR: u64 = 8;
 /// Sentinel for a value count that is unknown or doesn't fit in a byte.
 const UNCOUNTED: u8 = u8::MAX;
 
@@ -79,18 +82,44 @@ impl Summary {
 /// outline ([`ObjectState::outline`]).
 pub(super) struct ObjectCache {
     segments: Box<[CircularLog]>,
-    /// The memory limit.
+    /// The memory limit, including lent memory.
     max_bytes: u64,
+    /// How many segments have shrunk to lend their memory, starting with the first.
+    lent_segments: usize,
+    hasher: KeyHasher,
+    /// A wrapping counter of the bytes that misses have loaded.
+    pub(super) loaded_bytes: usize,
     hits: u64,
     misses: u64,
 }
 
 impl ObjectCache {
     /// Creates an empty cache. A limit of 0 disables caching.
-    pub(super) fn with_capacity(max_bytes: u64) -> Self {
+    pub(super) fn new(max_bytes: u64, hasher: KeyHasher) -> Self {
         let count = (max_bytes / SEGMENT_BYTES).clamp(1, MAX_SEGMENTS);
-        let new_segment = |_| CircularLog::with_capacity(max_bytes / count);
-        Self { segments: (0..count).map(new_segment).collect(), max_bytes, hits: 0, misses: 0 }
+        let segments = (0..count).map(|_| CircularLog::new(max_bytes / count, hasher)).collect();
+        Self { segments, max_bytes, lent_segments: 0, hasher, loaded_bytes: 0, hits: 0, misses: 0 }
+    }
+
+    /// The most that [`Self::lend`] can free.
+    pub(super) const fn max_lent_bytes(&self) -> u64 {
+        self.max_bytes - self.max_bytes / KEPT_DIVISOR
+    }
+
+    /// Leaves `bytes` of the cache's memory to indexes. A segment loses its contents when its size changes, so
+    /// only as many change as necessary.
+    pub(super) fn lend(&mut self, bytes: u64) {
+        let full_bytes = self.max_bytes / self.segments.len() as u64;
+        let kept_bytes = full_bytes / KEPT_DIVISOR;
+        let needed =
+            (bytes.div_ceil((full_bytes - kept_bytes).max(1)) as usize).min(self.segments.len());
+        // Keep a spare segment, so that a size near the boundary doesn't empty one again and again.
+        let count = if needed == 0 { 0 } else { self.lent_segments.clamp(needed, needed + 1) };
+        for index in count.min(self.lent_segments)..count.max(self.lent_segments) {
+            let bytes = if index < count { kept_bytes } else { full_bytes };
+            self.segments[index] = CircularLog::new(bytes, self.hasher);
+        }
+        self.lent_segments = count;
     }
 
     /// The object's versions and summary; `None` if it is not cached or can't be decoded.
@@ -165,7 +194,7 @@ impl ObjectCache {
 
     /// Returns the object's segment index and hash.
     fn locate(&self, key: &StoreKey) -> (usize, u64) {
-        let hash = hash_of(key.as_bytes());
+        let hash = self.hasher.hash(key.as_bytes());
         // A segment's index uses the low bits of the hash, so the high bits select the segment.
         ((hash >> 32) as usize % self.segments.len(), hash)
     }
@@ -175,16 +204,10 @@ impl ObjectCache {
     }
 }
 
-/// Uses the second half of the key's leading token as its hash. Tokens are evenly distributed and stable
-/// across runs, but the first half varies little within a partition.
-fn hash_of(key: &[u8]) -> u64 {
-    key.get(8..).and_then(<[u8]>::first_chunk).map_or(0, |half| u64::from_be_bytes(*half))
-}
-
 /// A clone starts empty, since entries can be reloaded from the store.
 impl Clone for ObjectCache {
     fn clone(&self) -> Self {
-        Self::with_capacity(self.max_bytes)
+        Self::new(self.max_bytes, self.hasher)
     }
 }
 

@@ -135,7 +135,10 @@ impl Replica {
             return Err(Unreadable("a member is damaged".to_owned()));
         }
         let response = if self.trees.locate(head).is_some() {
-            self.member_indexes.query(head, query, &Rows::new(&self.buffer, store), &self.limits)?
+            let (rows, now) = (Rows::new(&self.buffer, store), self.now.instant);
+            let response = self.member_indexes.query(head, query, &rows, &self.limits, now)?;
+            self.cache.lend(self.member_indexes.bytes());
+            response
         } else {
             IndexResponse::Unavailable
         };

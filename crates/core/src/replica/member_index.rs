@@ -3,9 +3,13 @@
 //!
 //! An index lives in memory and is derived from the rows. Readers build it, one step per query. It is then
 //! updated in the same step as the rows, until it is evicted.
+//!
+//! An index that is in use isn't evicted for another one, or several builders could evict each other forever. If
+//! there is no room, the reader reads all members instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::time::Duration;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
@@ -15,10 +19,10 @@ use super::read::OldState;
 use super::rows::Rows;
 use super::{StoreKey, Unreadable};
 use crate::encoded::EncodedState;
-use crate::object::{Container, ObjectKey};
+use crate::object::{BucketName, Container, ObjectKey};
 use crate::protocol::members::{Filter, IndexPage, IndexQuery, IndexResponse, Item};
 use crate::protocol::store::{KeyRange, PAGE_BYTES};
-use crate::time::Stamp;
+use crate::time::{Instant, Stamp};
 use crate::token::Token;
 use crate::types::{Rank, Score, ScoreRange, member_value};
 
@@ -29,7 +33,10 @@ const MIN_ROWS: usize = 128;
 const RANK_BYTES: usize = 80;
 
 /// Minimum memory budget for indexes, even if the cache is smaller.
-const MIN_BUDGET: usize = 4 << 20;
+const MIN_BUDGET: usize = 1 << 20;
+
+/// An index is in use for this long after a query.
+const IN_USE_TIME: Duration = Duration::from_secs(2);
 
 /// The indexes of a shard.
 #[derive(Clone, Debug)]
@@ -38,8 +45,6 @@ pub(super) struct MemberIndexes {
     indexes: BTreeMap<Token, MemberIndex>,
     bytes: usize,
     max_bytes: usize,
-    /// A query counter, used for LRU eviction.
-    clock: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -54,7 +59,7 @@ struct MemberIndex {
     /// The members in score order; `None` if the collection is unsorted or too large.
     ranks: Option<BTreeSet<Rank>>,
     rank_bytes: usize,
-    last_used: u64,
+    last_used: Instant,
 }
 
 impl MemberIndex {
@@ -69,7 +74,7 @@ impl MemberIndex {
             filter: Filter::new(Filter::MAX_WIDTH),
             ranks: (query.container == Container::Sorted).then(BTreeSet::new),
             rank_bytes: 0,
-            last_used: 0,
+            last_used: Instant::default(),
         }
     }
 
@@ -138,7 +143,7 @@ fn first_in_range(ranks: &BTreeSet<Rank>, range: &ScoreRange, limit: usize) -> V
 impl MemberIndexes {
     pub(super) fn with_capacity(cache_bytes: u64) -> Self {
         let max_bytes = usize::try_from(cache_bytes).unwrap_or(usize::MAX).max(MIN_BUDGET);
-        Self { indexes: BTreeMap::new(), bytes: 0, max_bytes, clock: 0 }
+        Self { indexes: BTreeMap::new(), bytes: 0, max_bytes }
     }
 
     fn take(&mut self, key: &ObjectKey) -> Option<MemberIndex> {
@@ -147,18 +152,38 @@ impl MemberIndexes {
         Some(index)
     }
 
-    /// Inserts an index, evicting the least recently used ones as needed.
-    fn insert(&mut self, mut index: MemberIndex) {
+    pub(super) const fn bytes(&self) -> u64 {
+        self.bytes as u64
+    }
+
+    /// Inserts an index, evicting others as needed. Returns `false` if there is no room for it.
+    fn insert(&mut self, mut index: MemberIndex, now: Instant) -> bool {
         if index.bytes() > self.max_bytes {
             (index.ranks, index.rank_bytes) = (None, 0);
         }
-        while self.bytes + index.bytes() > self.max_bytes
-            && let Some(oldest) = self.indexes.values().min_by_key(|other| other.last_used)
-        {
-            self.take(&oldest.head.clone());
+        while self.bytes + index.bytes() > self.max_bytes {
+            let Some(victim) = self.victim_for(&index, now) else { return false };
+            self.take(&victim);
         }
         self.bytes += index.bytes();
         self.indexes.insert(index.head.token().member_range().0, index);
+        true
+    }
+
+    /// The least recently used index that may make room for `new`. Besides unused ones, that is a finished
+    /// index of a bucket with over half of the budget, so that one bucket can't keep the others out.
+    fn victim_for(&self, new: &MemberIndex, now: Instant) -> Option<ObjectKey> {
+        let mut usage = BTreeMap::<&BucketName, usize>::new();
+        for index in self.indexes.values().chain([new]) {
+            *usage.entry(index.head.bucket()).or_default() += index.bytes();
+        }
+        let is_greedy = |index: &MemberIndex| usage[index.head.bucket()] > self.max_bytes / 2;
+        let may_evict = |index: &&MemberIndex| {
+            now.since(index.last_used) >= IN_USE_TIME
+                || index.unindexed.is_none() && is_greedy(index) && !is_greedy(new)
+        };
+        let victim = self.indexes.values().filter(may_evict).min_by_key(|index| index.last_used);
+        victim.map(|index| index.head.clone())
     }
 
     pub(super) fn retain(&mut self, predicate: impl Fn(&ObjectKey) -> bool) {
@@ -172,6 +197,7 @@ impl MemberIndexes {
         key: &ObjectKey,
         before: &OldState,
         after: Option<&EncodedState>,
+        now: Instant,
     ) {
         let Some(mut index) = self.take(key) else { return };
         if !index
@@ -189,7 +215,7 @@ impl MemberIndexes {
                 index.add(key, row, 1);
             }
         }
-        self.insert(index);
+        self.insert(index, now);
     }
 
     /// Runs an index query on a collection, which must have no quarantined members.
@@ -199,12 +225,13 @@ impl MemberIndexes {
         query: &IndexQuery,
         rows: &Rows<'_>,
         limits: &ReplicaLimits,
+        now: Instant,
     ) -> Result<IndexResponse, Unreadable> {
         let existing = self.take(head).filter(|index| index.head == *head);
         let existing = match existing {
             // The reader has missed a delete.
             Some(index) if query.floor < index.floor => {
-                self.insert(index);
+                self.insert(index, now);
                 return Ok(IndexResponse::Unavailable);
             }
             existing => existing
@@ -222,10 +249,9 @@ impl MemberIndexes {
             }
         }
         let response = index.query(query);
-        if is_large {
-            self.clock += 1;
-            index.last_used = self.clock;
-            self.insert(index);
+        index.last_used = now;
+        if is_large && !self.insert(index, now) && response == IndexResponse::Building {
+            return Ok(IndexResponse::Unavailable);
         }
         Ok(response)
     }

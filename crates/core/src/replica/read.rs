@@ -89,6 +89,8 @@ impl Replica {
         }
         match self.read_from_store(store_key, store) {
             Ok(state) => Ok(state.map(|state| {
+                self.cache.loaded_bytes =
+                    self.cache.loaded_bytes.wrapping_add(state.as_bytes().len());
                 let digest = self.cache_state(store_key, key, &state);
                 (state, digest)
             })),

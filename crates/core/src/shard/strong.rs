@@ -17,7 +17,7 @@ use smallvec::SmallVec;
 
 use super::partition_of;
 use super::rounds::may_propose;
-use crate::collections::{NodeSet, Table};
+use crate::collections::{KeyHasher, NodeSet, Table};
 use crate::coordinator::RequestInfo;
 use crate::identity::NodeId;
 use crate::object::{Ballot, ObjectKey, WriteId};
@@ -94,12 +94,13 @@ enum Executor {
 
 impl StrongKeys {
     pub(super) fn new(random: Random) -> Self {
+        let hasher = KeyHasher::new(&random);
         Self {
             random,
-            acceptor: Acceptor::default(),
+            acceptor: Acceptor::new(hasher),
             pending_ceiling: None,
             proposers: Table::default(),
-            by_key: Table::default(),
+            by_key: Table::with_hasher(hasher),
             highest_rounds: BTreeMap::new(),
             requests: Table::default(),
         }

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::{EncodedStrong, PaxosRequest, PaxosResponse};
-use crate::collections::Table;
+use crate::collections::{KeyHasher, Table};
 use crate::object::Ballot;
 
 /// The increment by which the ceiling is raised, and so the jump in versions on each restart.
@@ -53,6 +53,10 @@ pub enum AcceptorAction {
 }
 
 impl Acceptor {
+    pub(crate) fn new(hasher: KeyHasher) -> Self {
+        Self { promises: Table::with_hasher(hasher), ..Self::default() }
+    }
+
     /// Restores an acceptor from its saved ceiling after a restart.
     pub fn from_ceiling(ceiling: u64) -> Self {
         Self { floor: Ballot::last_of(ceiling), ceiling, ..Self::default() }
@@ -120,7 +124,7 @@ impl Acceptor {
             return;
         }
         if self.promises.len() >= MAX_PROMISES {
-            let evicted = std::mem::take(&mut self.promises);
+            let evicted = self.promises.take();
             self.floor = self.floor.max(*evicted.max_value().expect("the table was full"));
         }
         // Copy the key, since it may be a slice that keeps a whole message alive.

@@ -12,6 +12,7 @@
 
 use hashbrown::HashTable;
 
+use crate::collections::KeyHasher;
 use crate::merkle::TreeSum;
 use crate::object::ObjectDigest;
 
@@ -70,6 +71,7 @@ pub(super) struct CircularLog {
     bytes: Vec<u8>,
     capacity: usize,
     index: HashTable<RowPos>,
+    hasher: KeyHasher,
     /// Where the next row is written.
     head: usize,
     /// Where the oldest row begins. The space from `head` to here is free.
@@ -80,9 +82,17 @@ pub(super) struct CircularLog {
 
 impl CircularLog {
     /// Creates an empty log that uses at most `bytes`, including the estimated size of its index.
-    pub(super) fn with_capacity(bytes: u64) -> Self {
+    pub(super) fn new(bytes: u64, hasher: KeyHasher) -> Self {
         let capacity = bytes as usize / (MIN_ROW_BYTES + INDEX_ENTRY_BYTES) * MIN_ROW_BYTES;
-        Self { bytes: Vec::new(), capacity, index: HashTable::new(), head: 0, oldest: 0, end: 0 }
+        Self {
+            bytes: Vec::new(),
+            capacity,
+            index: HashTable::new(),
+            hasher,
+            head: 0,
+            oldest: 0,
+            end: 0,
+        }
     }
 
     /// The memory in use, in bytes.
@@ -117,8 +127,10 @@ impl CircularLog {
         }
         let row = self.allocate(size);
         self.write_row(row, size, key, header, payload);
-        let Self { index, bytes, .. } = self;
-        index.insert_unique(hash, RowPos::from_offset(row), |pos| hash_at(bytes, pos.offset()));
+        let Self { index, bytes, hasher, .. } = self;
+        index.insert_unique(hash, RowPos::from_offset(row), |pos| {
+            hasher.hash(key_at(bytes, pos.offset()))
+        });
     }
 
     pub(super) fn remove(&mut self, hash: u64, key: &[u8]) {
@@ -164,7 +176,7 @@ impl CircularLog {
         if flags & LIVE == 0 {
             return;
         }
-        let hash = hash_at(&self.bytes, row);
+        let hash = self.hasher.hash(key_at(&self.bytes, row));
         let mut entry =
             self.index.find_entry(hash, |pos| pos.offset() == row).expect("live rows are indexed");
         if flags & REFERENCED == 0 || *chances == 0 {
@@ -213,7 +225,8 @@ impl CircularLog {
         for (mut row, end) in [(0, self.head), (self.oldest, self.end)] {
             while row < end {
                 if self.bytes[row + FLAGS_OFFSET] & LIVE != 0 {
-                    let indexed = self.find(hash_at(&self.bytes, row), key_at(&self.bytes, row));
+                    let indexed = self
+                        .find(self.hasher.hash(key_at(&self.bytes, row)), key_at(&self.bytes, row));
                     assert_eq!(indexed, Some(row), "live rows are indexed");
                     live += 1;
                 }
@@ -238,10 +251,6 @@ fn key_at(bytes: &[u8], row: usize) -> &[u8] {
 
 fn has_key(bytes: &[u8], row: usize, key: &[u8]) -> bool {
     key_at(bytes, row) == key
-}
-
-fn hash_at(bytes: &[u8], row: usize) -> u64 {
-    super::hash_of(key_at(bytes, row))
 }
 
 #[cfg(test)]

@@ -88,7 +88,7 @@ impl TestNode {
 
     fn clear_cache_if_disabled(&mut self) {
         if !self.use_cache {
-            self.replica.cache = ObjectCache::with_capacity(CACHE_BYTES);
+            self.replica.cache = ObjectCache::new(CACHE_BYTES, KeyHasher::default());
         }
     }
 
@@ -225,7 +225,7 @@ fn state(bytes: usize) -> (EncodedState, ObjectState) {
 fn memory_is_bounded() {
     const BYTES: u64 = 8 << 20;
     let (encoded, state) = state(10);
-    let mut cache = ObjectCache::with_capacity(BYTES);
+    let mut cache = ObjectCache::new(BYTES, KeyHasher::default());
     for number in 0..200_000_u64 {
         let key = object("carts", &number.to_be_bytes());
         cache.insert(&StoreKey::for_object(&key), &encoded, encoded.digest(), None, || {
@@ -244,7 +244,8 @@ fn memory_is_bounded() {
 fn distinguishes_keys_with_same_token() {
     let store_key = |suffix| StoreKey::from_bytes(Bytes::from([&[7; 40][..], suffix].concat()));
     let (key, other, longer) = (store_key(b"a"), store_key(b"b"), store_key(b"ab"));
-    let (mut cache, (encoded, state)) = (ObjectCache::with_capacity(CACHE_BYTES), state(10));
+    let (mut cache, (encoded, state)) =
+        (ObjectCache::new(CACHE_BYTES, KeyHasher::default()), state(10));
     cache.insert(&key, &encoded, encoded.digest(), None, || Some(state.clone().outline()));
     assert_eq!(cache.state(&key), Some((encoded.clone(), encoded.digest())));
     assert_eq!((cache.state(&other), cache.digest(&longer)), (None, None));
@@ -257,7 +258,7 @@ fn distinguishes_keys_with_same_token() {
 #[test]
 fn zero_capacity_caches_nothing() {
     let (encoded, state) = state(10);
-    let mut cache = ObjectCache::with_capacity(0);
+    let mut cache = ObjectCache::new(0, KeyHasher::default());
     let store_key = StoreKey::for_object(&object("carts", b"a"));
     cache.insert(&store_key, &encoded, encoded.digest(), None, || Some(state.clone().outline()));
     assert_eq!(cache.digest(&store_key), None);
@@ -266,7 +267,7 @@ fn zero_capacity_caches_nothing() {
 /// The sizes vary so that each row replaces a larger, smaller or much smaller one.
 #[test]
 fn caches_small_states_fully_and_large_ones_as_outlines() {
-    let mut cache = ObjectCache::with_capacity(CACHE_BYTES);
+    let mut cache = ObjectCache::new(CACHE_BYTES, KeyHasher::default());
     let store_key = StoreKey::for_object(&object("carts", b"a"));
     for bytes in [10, MAX_CACHED_STATE_BYTES + 1, 1000, 990, 11, 20, MAX_CACHED_STATE_BYTES * 20, 0]
     {
@@ -292,7 +293,7 @@ fn second_read_hits_cache() {
     let key = object("carts", b"a");
     node.mint(write(&key, "x", Context::default(), 100));
     node.sync();
-    node.replica.cache = ObjectCache::with_capacity(CACHE_BYTES);
+    node.replica.cache = ObjectCache::new(CACHE_BYTES, KeyHasher::default());
     let first = node.state(&key);
     // Damage the stored copy, so that a store read would fail.
     node.disk.damaged.push(StoreKey::for_object(&key).as_bytes().clone());
@@ -309,4 +310,21 @@ fn quarantine_evicts_object() {
     node.sync();
     node.replica.inject_damage(&key, &mut node.out);
     assert_eq!(node.replica.cache.digest(&StoreKey::for_object(&key)), None);
+}
+
+#[test]
+fn lent_memory_is_free_until_it_is_returned() {
+    const BYTES: u64 = 8 << 20;
+    let (mut cache, (encoded, _)) = (ObjectCache::new(BYTES, KeyHasher::default()), state(1000));
+    let mut fill = |lent| {
+        cache.lend(lent);
+        for number in 0..20_000 {
+            let key = object("carts", &u32::to_be_bytes(number));
+            cache.insert(key.store_key(), &encoded, encoded.digest(), None, || None);
+        }
+        cache.counts().bytes
+    };
+    assert!(fill(0) > BYTES * 7 / 8);
+    assert!(fill(5 << 20) <= 3 << 20);
+    assert!(fill(0) > BYTES * 7 / 8);
 }

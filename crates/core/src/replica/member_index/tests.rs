@@ -59,9 +59,9 @@ impl Leaderboard {
             range: Some((range.clone(), 10)),
         };
         self.replica.check_invariants();
-        let Replica { member_indexes, buffer, limits, .. } = &mut self.replica;
+        let Replica { member_indexes, buffer, limits, now, .. } = &mut self.replica;
         member_indexes
-            .query(&self.head, &query, &Rows::new(buffer, &self.disk), limits)
+            .query(&self.head, &query, &Rows::new(buffer, &self.disk), limits, now.instant)
             .expect("readable")
     }
 
@@ -124,6 +124,25 @@ fn oversized_set_is_still_counted() {
         board.replica.member_indexes.indexes.values().map(|index| index.count).sum::<u64>(),
         220
     );
+}
+
+#[test]
+fn index_in_use_is_not_evicted() {
+    let members = ReplicaLimits::DEFAULT.index_rows as u16 + 500;
+    let (mut board, all) = (Leaderboard::with_members(members), ScoreRange::all(false));
+    let (first, second) = (board.head.clone(), object("b", b"other"));
+    board.head = second.clone();
+    (0..members).for_each(|member| board.set(member, Some(member as i8)));
+    board.replica.member_indexes.max_bytes =
+        Filter::MAX_BYTES + usize::from(members) * (RANK_BYTES + 2);
+    let mut query = |head: &ObjectKey, now| {
+        (board.head, board.replica.now.instant) = (head.clone(), Instant::default().after(now));
+        board.query(&all, Stamp::default())
+    };
+    assert_eq!(query(&first, Duration::ZERO), IndexResponse::Building);
+    assert_eq!(query(&second, Duration::ZERO), IndexResponse::Unavailable);
+    assert!(matches!(query(&first, Duration::ZERO), IndexResponse::Ready(_)));
+    assert_eq!(query(&second, IN_USE_TIME), IndexResponse::Building);
 }
 
 proptest! {

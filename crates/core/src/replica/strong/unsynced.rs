@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 
 use smallvec::{SmallVec, smallvec};
 
-use crate::collections::Table;
+use crate::collections::{KeyHasher, Table};
 use crate::protocol::effect::Ticket;
 use crate::replica::StoreKey;
 use crate::strong::{EncodedStrong, LocalState};
 
 /// The keys with a state that is not on disk yet.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(in crate::replica) struct Unsynced {
     keys: Table<StoreKey, PendingStates>,
     /// The key written by each batch, oldest first.
@@ -31,6 +31,10 @@ impl PendingStates {
 }
 
 impl Unsynced {
+    pub(in crate::replica) const fn new(hasher: KeyHasher) -> Self {
+        Self { keys: Table::with_hasher(hasher), writes: VecDeque::new() }
+    }
+
     /// Marks all batches up to this ticket as durable.
     pub(in crate::replica) fn release(&mut self, synced: Ticket) {
         while let Some((_, store_key)) = self.writes.pop_front_if(|(ticket, _)| *ticket <= synced) {

@@ -2,7 +2,6 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use super::super::hash_of;
 use super::*;
 
 /// Builds a store key: a 16-byte token followed by a name.
@@ -43,7 +42,7 @@ proptest! {
         bytes in prop_oneof![Just(0_u64), 300..2_000_u64, 4_000..20_000_u64],
         ops in prop::collection::vec(op(), 0..800),
     ) {
-        let mut log = CircularLog::with_capacity(bytes);
+        let mut log = CircularLog::new(bytes, KeyHasher::default());
         let mut model: BTreeMap<u16, (Header, Vec<u8>)> = BTreeMap::new();
         for (step, op) in ops.into_iter().enumerate() {
             let tag = step as u8;
@@ -89,7 +88,7 @@ fn contains(log: &mut CircularLog, number: u16) -> bool {
 
 #[test]
 fn evicts_oldest_rows_first() {
-    let mut log = CircularLog::with_capacity(20_000);
+    let mut log = CircularLog::new(20_000, KeyHasher::default());
     for number in 0..1_000 {
         insert(&mut log, number);
     }
@@ -100,7 +99,7 @@ fn evicts_oldest_rows_first() {
 
 #[test]
 fn referenced_row_is_not_evicted() {
-    let mut log = CircularLog::with_capacity(20_000);
+    let mut log = CircularLog::new(20_000, KeyHasher::default());
     for number in 0..1_000 {
         insert(&mut log, number);
         assert!(contains(&mut log, 0), "after {number} others");
@@ -110,7 +109,7 @@ fn referenced_row_is_not_evicted() {
 /// A row that shrinks and grows again takes up space only once.
 #[test]
 fn row_is_updated_in_place_if_it_fits() {
-    let mut log = CircularLog::with_capacity(20_000);
+    let mut log = CircularLog::new(20_000, KeyHasher::default());
     let key = key(1);
     for bytes in [100, 90, 60, 100] {
         log.insert(hash_of(&key), &key, header(1), &vec![7; bytes]);
@@ -127,8 +126,12 @@ fn row_is_updated_in_place_if_it_fits() {
 #[test]
 #[should_panic(expected = "live rows are indexed")]
 fn unindexed_row_is_detected() {
-    let (mut log, key) = (CircularLog::with_capacity(1 << 12), [1; 16]);
+    let (mut log, key) = (CircularLog::new(1 << 12, KeyHasher::default()), [1; 16]);
     log.insert(hash_of(&key), &key, header(1), &[7; 10]);
     log.index.clear();
     log.check_invariants();
+}
+
+fn hash_of(key: &[u8]) -> u64 {
+    KeyHasher::default().hash(key)
 }
