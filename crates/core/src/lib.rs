@@ -52,6 +52,9 @@ pub mod staleness;
 // Peer messages, client requests and store operations, as plain data.
 pub mod protocol;
 
+// Decides when client requests start, and sheds overload.
+pub mod admission;
+
 // 4.4: local storage of a node's partitions.
 pub mod replica;
 

@@ -13,6 +13,7 @@ mod position;
 pub mod probe;
 pub mod query;
 pub mod request;
+mod size;
 pub mod status;
 pub mod store;
 pub mod stored;

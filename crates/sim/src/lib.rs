@@ -26,6 +26,8 @@ pub mod lifecycle;
 pub mod members;
 pub mod network;
 pub mod node;
+#[cfg(test)]
+mod overload;
 pub mod payload;
 mod placement;
 mod purged;

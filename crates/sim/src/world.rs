@@ -5,6 +5,7 @@
 //! network is restored, all nodes run, and the clients stop. Finally, every key is read from all its
 //! replicas, and the checkers run.
 
+mod admission;
 mod backups;
 mod budgets;
 mod calls;
@@ -257,6 +258,7 @@ pub struct World {
     admin_log: rings::AdminLog,
     moves: moves::Moves,
     promises: promises::Promises,
+    admissions: admission::Admissions,
     budgets: budgets::Budgets,
     logs: logs::Logs,
     releases: upgrade::MixedReleases,
@@ -437,6 +439,7 @@ impl World {
             admin_log: rings::AdminLog::default(),
             moves: moves::Moves::default(),
             promises: promises::Promises::default(),
+            admissions: admission::Admissions::default(),
             budgets: BTreeMap::new(),
             logs: BTreeMap::new(),
             releases: upgrade::MixedReleases::default(),

@@ -445,7 +445,7 @@ pub enum RequestError {
         /// The limit: the bucket's `max_siblings`, or less if the siblings are large.
         max: u32,
     },
-    /// The node has reached its limit of concurrent requests. Nothing was sent.
+    /// The node is overloaded, or has reached its limit of concurrent requests. Nothing was sent.
     #[error("the node has reached its limit of concurrent requests: try again shortly")]
     Overloaded,
     /// An API has no memory left for the response. Nothing was written. Never returned by shards.

@@ -186,22 +186,58 @@ impl Shard {
     /// Whether a put or get with default settings would currently succeed for every key on this shard. This
     /// requires enough reachable replicas, in both rings if a partition is moving.
     pub fn is_ready(&self) -> bool {
-        let is_running = self.shared.phase == Phase::Running && self.witness.is_open();
-        let Some(ring) = self.shared.view.ring_as_member().filter(|_| is_running) else {
-            return false;
-        };
+        let Shared { phase, peers, view, .. } = &self.shared;
+        *phase == Phase::Running
+            && self.witness.is_open()
+            && view.ring_as_member().is_some_and(|ring| {
+                self.reaches_quorums(ring, &|peer| peers.is_reachable(view, peer))
+            })
+    }
+
+    /// Whether too few peers respond for a put or get with default settings. Unlike [`Self::is_ready`], this
+    /// doesn't wait for the failure detector.
+    pub fn lacks_quorum(&self) -> bool {
+        let Shared { peers, view, .. } = &self.shared;
+        let responds = |peer| peers.is_reachable(view, peer) && !peers.probes.is_silent(peer);
+        view.ring_as_member().is_some_and(|ring| {
+            ring.members.keys().any(|&node| node != view.me && !responds(node))
+                && !self.reaches_quorums(ring, &responds)
+        })
+    }
+
+    /// Whether the node has lost its store or has just joined, and still lacks partitions of this shard.
+    pub fn is_being_filled(&self) -> bool {
+        let Shared { view, slot, readable, .. } = &self.shared;
+        let Some(ring) = view.ring_as_member() else { return false };
+        let is_new = view
+            .transition
+            .as_ref()
+            .is_some_and(|change| !change.from().members.contains_key(&view.me));
+        slot.partitions(view).any(|partition| {
+            (readable.is_lost(partition) || is_new && view.is_moving(partition))
+                && ring.owns(view.me, partition)
+        })
+    }
+
+    fn reaches_quorums(&self, ring: &Ring, is_usable: &dyn Fn(NodeId) -> bool) -> bool {
         self.shared.slot.partitions(&self.shared.view).all(|partition| {
             let placement = self.shared.view.placement(ring, partition, None);
             let counts_self = self.shared.readable.contains(partition)
                 || !placement.read_ring.owns(self.config.me, partition);
-            self.reaches_quorum(placement.read_ring, partition, counts_self)
+            self.reaches_quorum(placement.read_ring, partition, counts_self, is_usable)
                 && placement
                     .second_ring
-                    .is_none_or(|second| self.reaches_quorum(second, partition, true))
+                    .is_none_or(|second| self.reaches_quorum(second, partition, true, is_usable))
         })
     }
 
-    fn reaches_quorum(&self, ring: &Ring, partition: Partition, counts_self: bool) -> bool {
+    fn reaches_quorum(
+        &self,
+        ring: &Ring,
+        partition: Partition,
+        counts_self: bool,
+        is_usable: &dyn Fn(NodeId) -> bool,
+    ) -> bool {
         let n = ring.replicas;
         let fixed = FixedProperties { n, conflicts: ConflictRule::Siblings };
         let defaults = BucketProperties { fixed, mutable: MutableProperties::default() };
@@ -216,8 +252,7 @@ impl Shard {
         };
         let is_available = |node: &&NodeId| {
             let is_self = **node == self.config.me;
-            is_self && counts_self
-                || !is_self && self.shared.peers.is_reachable(&self.shared.view, **node)
+            is_self && counts_self || !is_self && is_usable(**node)
         };
         let available =
             primaries.iter().chain(ring.fallbacks(partition, n)).filter(is_available).count();

@@ -60,6 +60,25 @@ impl World {
         if !self.is_current(process) {
             return;
         }
+        match input {
+            Input::Client(request)
+                if (tasks::FIRST_REQUEST_ID..consumers::FIRST_REQUEST_ID)
+                    .contains(&request.id.0) =>
+            {
+                self.enqueue(process, shard, request);
+            }
+            input => self.step_admitted(process, shard, input, from),
+        }
+        self.admit(process, shard);
+    }
+
+    pub(super) fn step_admitted(
+        &mut self,
+        process: Process,
+        shard: u8,
+        input: Input,
+        from: Option<Process>,
+    ) {
         let call = self.call_for(process, &input, from);
         if let (Input::Client(request), Some(call)) = (&input, call) {
             self.deadlines.insert(call, self.nodes[process.node].world_time(request.deadline.at()));
@@ -157,6 +176,7 @@ impl World {
                 self.on_consumer_response(request.0, reply);
             }
             Effect::Reply { request, reply } if request.0 >= tasks::FIRST_REQUEST_ID => {
+                self.release_permit(process, shard, request, &reply);
                 self.resume_task(request.0, Some(reply));
             }
             Effect::Reply { request, reply } if request.0 >= FIRST_REQUEST_ID => {
