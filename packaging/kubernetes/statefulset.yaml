@@ -128,8 +128,9 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+          # Also fails while the pod has no quorum, or is being filled, which holds up the eviction of other pods.
           readinessProbe:
-            httpGet: { path: /readyz, port: http, scheme: HTTPS }
+            httpGet: { path: "/readyz?strict=true", port: http, scheme: HTTPS }
             periodSeconds: 5
             timeoutSeconds: 3
           resources:

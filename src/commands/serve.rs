@@ -16,7 +16,7 @@ use stator_server::tls::Identity;
 use stator_server::{
     AccessControl, Audit, FreezeDetector, HttpConfig, NativeConfig, RespConfig, Tls,
 };
-use stator_store::{DiskSettings, FjallSettings, file_system};
+use stator_store::{DiskSettings, file_system};
 use stator_wire::secret::{Keyring, Secret};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -322,8 +322,6 @@ fn resp_config(settings: &Settings, tls: &Tls, access: &AccessControl) -> RespCo
         max_key_bytes: settings.max_key_bytes,
         max_object_bytes: settings.max_object_bytes,
         request_timeout: settings.request_timeout,
-        // Half the per-shard limit, to leave room for HTTP requests.
-        max_in_flight: (settings.max_requests / 2).max(1),
         ..RespConfig::default()
     }
 }
@@ -333,8 +331,6 @@ fn native_config(settings: &Settings, access: &AccessControl) -> NativeConfig {
         access: access.clone(),
         max_key_bytes: settings.max_key_bytes,
         max_object_bytes: settings.max_object_bytes,
-        // Half of a shard's limit, as for the Redis protocol.
-        max_in_flight: (settings.max_requests / 2).max(1),
         ..NativeConfig::default()
     }
 }
@@ -397,28 +393,13 @@ fn node_config(settings: &Settings, secret: &SecretSource) -> NodeConfig {
     }
 }
 
-/// The minimum share of `cache_bytes` used for the disk engine's block cache.
-const MIN_BLOCK_CACHE_BYTES: u64 = 4 << 20;
-/// The maximum share of `cache_bytes` used for the disk engine's block cache.
-const MAX_BLOCK_CACHE_BYTES: u64 = 256 << 20;
 /// The object cache limit with the memory engine, which already holds all objects in memory.
 const MAX_MEMORY_ENGINE_CACHE_BYTES: u64 = 32 << 20;
 
 /// Returns the storage engine configuration, and the number of bytes left for the replicas' object cache.
 fn engine(settings: &Settings) -> (Engine, u64) {
     match settings.engine {
-        EngineChoice::Disk => {
-            // The block cache can be small, because point reads use the object cache. It serves only scans
-            // and objects too large for the object cache.
-            let block_cache_bytes =
-                (settings.cache_bytes / 16).clamp(MIN_BLOCK_CACHE_BYTES, MAX_BLOCK_CACHE_BYTES);
-            let fjall =
-                FjallSettings { cache_bytes: block_cache_bytes, ..FjallSettings::default() };
-            (
-                Engine::Disk(DiskSettings { fjall, ..DiskSettings::default() }),
-                settings.cache_bytes.saturating_sub(block_cache_bytes),
-            )
-        }
+        EngineChoice::Disk => (Engine::Disk(DiskSettings::default()), settings.cache_bytes),
         // Everything is in memory already.
         EngineChoice::Memory => {
             (Engine::Memory, settings.cache_bytes.min(MAX_MEMORY_ENGINE_CACHE_BYTES))

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use stator_client::{Client, ClientError, Endpoint};
 use tokio::net::lookup_host;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::failure::Failure;
 
@@ -38,8 +38,8 @@ fn split_by_address(endpoint: Endpoint, addresses: Vec<SocketAddr>) -> Vec<Endpo
     addresses.into_iter().map(|address| endpoint.clone().at_address(address)).collect()
 }
 
-/// Returns a client for the first node that reports ready. Falls back to a node that responds but isn't
-/// ready, since it can still show the cluster's state or explain the problem. A single endpoint is not
+/// Returns a client for the first node that is strictly ready. Falls back to one that is ready, and then to
+/// one that merely responds, since it can still show the cluster's state or explain the problem. A single endpoint is not
 /// probed.
 pub(crate) async fn choose(endpoints: &[Endpoint]) -> Result<Client, Failure> {
     if let [endpoint] = endpoints {
@@ -48,16 +48,31 @@ pub(crate) async fn choose(endpoints: &[Endpoint]) -> Result<Client, Failure> {
     let probe = async |(index, endpoint): (u32, &Endpoint)| {
         sleep((STAGGER * index).min(MAX_DELAY)).await;
         let client = Client::new(endpoint.clone());
-        let result = client.ready().await;
+        let result = client.strictly_ready().await;
         (index, client, result)
     };
     let mut probes: FuturesUnordered<_> = (0..).zip(endpoints).map(probe).collect();
     let mut failures = Vec::new();
-    while let Some((index, client, result)) = probes.next().await {
+    let mut ready = None;
+    loop {
+        let next = match ready {
+            // Don't wait long for a better node, since the others may be unreachable.
+            Some((_, deadline)) => timeout_at(deadline, probes.next()).await.ok().flatten(),
+            None => probes.next().await,
+        };
+        let Some((index, client, result)) = next else { break };
         match result {
             Ok(()) => return Ok(client),
+            Err(error)
+                if ready.is_none() && is_not_ready(&error) && client.ready().await.is_ok() =>
+            {
+                ready = Some((client, Instant::now() + 2 * MAX_DELAY));
+            }
             Err(error) => failures.push((index, client, error)),
         }
+    }
+    if let Some((client, _)) = ready {
+        return Ok(client);
     }
     failures.sort_by_key(|(index, ..)| *index);
     if let Some((_, client, _)) = failures.iter().find(|(.., error)| is_not_ready(error)) {

@@ -35,7 +35,7 @@ fn excess_connections_are_rejected_without_affecting_node() {
         })
         .collect();
     let rejection = wait_until("there is no room for a client", || {
-        Request::get("/livez").try_send(&node.http).filter(|response| response.status == 503)
+        Request::get("/v1/kv/b/k").try_send(&node.http).filter(|response| response.status == 503)
     });
     assert_eq!(rejection.header("retry-after").as_deref(), Some("1"));
     // The node still serves its peers, so writes to all three replicas succeed.

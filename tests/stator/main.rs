@@ -37,6 +37,7 @@ mod metrics;
 mod native;
 mod objects;
 mod operate;
+mod overload;
 mod packages;
 mod permissions;
 mod privacy;

@@ -1,6 +1,6 @@
 //! Nodes as Redis Sentinels.
 
-use crate::harness::{Cluster, Node, Redis, wait_until};
+use crate::harness::{Cluster, Node, Redis, Request, wait_until};
 
 fn port(node: &Node) -> &str {
     node.resp.rsplit_once(':').expect("an address").1
@@ -61,4 +61,64 @@ fn master_uses_advertised_host_only_if_reachable() {
         let master = Redis::connect(&node.resp).command("SENTINEL GET-MASTER-ADDR-BY-NAME any");
         assert_eq!(master, format!("[{host}, {}]", port(&node)));
     }
+}
+
+#[test]
+fn survivor_announces_itself_under_each_known_name() {
+    let mut cluster = Cluster::three();
+    cluster.wait_up();
+    let mut sentinel = Redis::connect(&cluster.nodes[1].resp);
+    sentinel.command("SENTINEL GET-MASTER-ADDR-BY-NAME shop");
+    assert_eq!(sentinel.command("SUBSCRIBE +switch-master"), "[subscribe, +switch-master, :1]");
+    cluster.nodes[0].kill();
+    let (old, new) = (port(&cluster.nodes[0]), port(&cluster.nodes[1]));
+    for name in ["mymaster", "stator", "shop"] {
+        let expected = format!("[message, +switch-master, {name} 127.0.0.1 {old} 127.0.0.1 {new}]");
+        while sentinel.reply() != expected {}
+    }
+}
+
+#[test]
+fn node_without_quorum_sends_clients_away() {
+    let mut cluster = Cluster::three();
+    let mut subscriber = Redis::connect(&cluster.nodes[0].resp);
+    subscriber.command("SUBSCRIBE news");
+    cluster.nodes[1..].iter_mut().for_each(Node::kill);
+    let node = &cluster.nodes[0];
+    let status = |target: &str| node.send(&Request::get(target)).status;
+    wait_until("the strict check fails", || (status("/readyz?strict=true") == 503).then_some(()));
+    assert_eq!(status("/readyz"), 200);
+    assert_eq!(node.send(&Request::put("/v1/kv/carts/mia?w=1&dw=1", "apple")).status, 204);
+    assert!(subscriber.reply().starts_with("-REFUSED ") && subscriber.is_closed());
+
+    let mut redis = Redis::connect(&node.resp);
+    assert!(!redis.command("SENTINEL GET-MASTER-ADDR-BY-NAME any").contains(port(node)));
+    assert_eq!(redis.command("PING"), "+PONG", "only a refusal closes the connection");
+    assert!(redis.command("SET k v").starts_with("-REFUSED ") && redis.is_closed());
+
+    cluster.nodes[1].start(&[]);
+    let strict = Request::get("/readyz?strict=true");
+    wait_until("the quorum is back", || {
+        (cluster.nodes[0].send(&strict).status == 200).then_some(())
+    });
+}
+
+#[test]
+fn node_is_not_strictly_ready_until_it_is_refilled() {
+    let mut cluster = Cluster::three();
+    cluster.nodes[2].kill();
+    cluster.nodes[2].lose_store();
+    // The refill needs both other owners.
+    cluster.nodes[1].kill();
+    cluster.nodes[2].start(&[]);
+    let is_strictly_ready = |node: &Node| {
+        Request::get("/readyz?strict=true")
+            .try_send(&node.http)
+            .map(|response| response.status == 200)
+    };
+    assert!(!wait_until("the node responds", || is_strictly_ready(&cluster.nodes[2])));
+    cluster.nodes[1].start(&[]);
+    let node = &cluster.nodes[2];
+    wait_until("the node is refilled", || is_strictly_ready(node).filter(|is_ready| *is_ready));
+    assert_eq!(node.send(&Request::get("/v1/node")).json()["not_counting"], 0);
 }

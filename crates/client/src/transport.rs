@@ -186,6 +186,12 @@ impl Client {
         self.fetch_ok(Call::get("/readyz".to_owned())).await.map(drop)
     }
 
+    /// Like [`Self::ready`], but also fails while the node lacks a quorum or is still receiving its partitions.
+    /// Older nodes don't check that.
+    pub async fn strictly_ready(&self) -> Result<(), ClientError> {
+        self.fetch_ok(Call::get("/readyz?strict=true".to_owned())).await.map(drop)
+    }
+
     /// Sends a request and waits for the response head. The future is boxed so that it is compiled once here,
     /// instead of in every dependent crate.
     pub(crate) fn send(

@@ -6,11 +6,10 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use stator_core::membership::admin::AdminError;
 use stator_core::object::context::SealedContext;
-use stator_core::object::{BucketName, Entry, ObjectKey, ObjectState, Sibling};
-use stator_core::protocol::members::IndexResponse;
+use stator_core::object::{BucketName, ObjectKey};
 use stator_core::protocol::request::{
-    GetResponse, ListEntry, ListPage, ListRequest, NewValue, Operation, Precedence, PutRequest,
-    PutResponse, RequestError, Response, StrongOutcome, StrongRequest, StrongResponse,
+    GetResponse, ListPage, ListRequest, NewValue, Operation, Precedence, PutRequest, PutResponse,
+    RequestError, Response, StrongRequest, StrongResponse,
 };
 use stator_core::quorum::{QuorumMode, QuorumOptions};
 use stator_core::time::{Instant, WallTime};
@@ -22,10 +21,6 @@ use crate::{Error, Node, RequestBudget, SizeLimit};
 
 /// The delay before retrying a request to enable types.
 const ENABLE_TYPES_RETRY_DELAY: Duration = Duration::from_millis(50);
-
-/// The memory overhead of a row, excluding its versions: its context, its version vector and its entry in a
-/// response.
-const ROW_BYTES: usize = 640;
 
 /// A handle to the database, for one client's requests.
 #[derive(Clone)]
@@ -200,7 +195,7 @@ impl<'a> Db<'a> {
 
     pub(crate) async fn list(&self, request: ListRequest) -> Result<ListPage, Error> {
         let response = self.read(|| Operation::List(Box::new(request.clone()))).await?;
-        self.budget.spend(response_bytes(&response)).await;
+        self.budget.spend(response.bytes()).await;
         if let Response::List(page) = response { Ok(page) } else { Err(Error::UnexpectedResponse) }
     }
 
@@ -212,7 +207,7 @@ impl<'a> Db<'a> {
         loop {
             let shortfall = {
                 let response = self.node.request(operation(), self.remaining()).await?;
-                let shortfall = response_bytes(&response).saturating_sub(reserved_bytes);
+                let shortfall = response.bytes().saturating_sub(reserved_bytes);
                 if shortfall == 0 || self.budget.try_hold(shortfall) {
                     return Ok(response);
                 }
@@ -272,48 +267,4 @@ impl<'a> Db<'a> {
         let reply = self.node.request(operation, self.remaining());
         reply.map(|reply| extract(reply?).ok_or(Error::UnexpectedResponse))
     }
-}
-
-/// Estimates the memory used by the response to a read.
-#[inline]
-pub fn response_bytes(response: &Response) -> usize {
-    match response {
-        Response::Get(reply) => state_bytes(&reply.state),
-        Response::List(page) => page_bytes(page),
-        Response::Keys(page) => rows_bytes(&page.entries),
-        Response::Strong(response) if let StrongOutcome::State(state) = &response.outcome => {
-            state.bytes()
-        }
-        _ => 0,
-    }
-}
-
-#[inline(never)]
-fn page_bytes(page: &ListPage) -> usize {
-    let ranks = page.index_responses.iter().flat_map(|response| match response {
-        IndexResponse::Ready(page) => &page.members[..],
-        IndexResponse::Building | IndexResponse::Unavailable => &[],
-    });
-    rows_bytes(&page.entries) + ranks.map(|rank| size_of_val(rank) + rank.1.len()).sum::<usize>()
-}
-
-#[inline(never)]
-fn rows_bytes(rows: &[ListEntry]) -> usize {
-    let name_bytes = |row: &ListEntry| row.position.0.len().max(row.key.key().as_bytes().len());
-    rows.iter().map(|row| 2 * name_bytes(row) + state_bytes(&row.outline)).sum()
-}
-
-#[inline]
-fn state_bytes(state: &ObjectState) -> usize {
-    let sibling = |sibling: &Sibling| size_of::<Sibling>() + sibling.content.bytes();
-    let siblings: usize = state.siblings().iter().map(sibling).sum();
-    ROW_BYTES + siblings + if state.entries().is_empty() { 0 } else { entry_bytes(state.entries()) }
-}
-
-#[inline(never)]
-fn entry_bytes(entries: &[Entry]) -> usize {
-    let entry = |entry: &Entry| {
-        size_of::<Entry>() + entry.cell.bytes() + entry.slot.as_ref().map_or(0, bytes::Bytes::len)
-    };
-    entries.iter().map(entry).sum()
 }

@@ -17,7 +17,6 @@ use stator_core::object::{BucketName, Key};
 use stator_core::protocol::keys::{KeysPage, KeysRequest};
 use stator_core::protocol::request::{ListEntry, Operation, RequestError, Response};
 use stator_core::ring::transfer::MoveLevel;
-use stator_core::time::Instant;
 use stator_core::types::TypeError;
 
 use crate::scan::resolve;
@@ -34,6 +33,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 pub struct KeyScan {
     bucket: BucketName,
     prefix: Bytes,
+    /// The prefixes to scan after `prefix`, in descending order.
+    later_prefixes: Vec<Bytes>,
     after: Option<Key>,
     is_done: bool,
     /// Each node's shard count, as learned from its responses.
@@ -42,7 +43,35 @@ pub struct KeyScan {
 
 impl KeyScan {
     pub fn new(bucket: BucketName, prefix: Bytes, after: Option<Key>) -> Self {
-        Self { bucket, prefix, after, is_done: false, shard_counts: BTreeMap::new() }
+        Self {
+            bucket,
+            prefix,
+            later_prefixes: Vec::new(),
+            after,
+            is_done: false,
+            shard_counts: BTreeMap::new(),
+        }
+    }
+
+    /// Skips all keys that have none of `prefixes`, without reading them. The scan must not have begun.
+    pub fn restrict_to(&mut self, mut prefixes: Vec<Bytes>) {
+        if prefixes.iter().any(|prefix| self.prefix.starts_with(prefix)) {
+            return;
+        }
+        let is_ahead = |prefix: &Bytes| {
+            self.after
+                .as_ref()
+                .map(Key::as_bytes)
+                .is_none_or(|after| after < prefix || after.starts_with(prefix))
+        };
+        prefixes.retain(|prefix| prefix.starts_with(&self.prefix) && is_ahead(prefix));
+        prefixes.sort();
+        prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
+        prefixes.reverse();
+        match prefixes.pop() {
+            Some(first) => (self.prefix, self.later_prefixes) = (first, prefixes),
+            None => self.is_done = true,
+        }
     }
 
     pub const fn is_done(&self) -> bool {
@@ -62,7 +91,7 @@ impl KeyScan {
         let db = &db.with_budget(&scope);
         let deadline = db.node.instant().after(db.remaining());
         let pages = loop {
-            match self.query_quorum(db, limit, deadline).await {
+            match self.query_quorum(db, limit).await {
                 Err(error)
                     if error.is_unavailable()
                         && db.node.instant().after(RETRY_DELAY) < deadline =>
@@ -84,16 +113,14 @@ impl KeyScan {
         }
         resolve(db, &mut entries, &disputed).await?;
         (self.is_done, self.after) = (end_key.is_none(), end_key);
+        if let Some(prefix) = self.later_prefixes.pop_if(|_| self.is_done) {
+            (self.prefix, self.is_done) = (prefix, false);
+        }
         Ok(entries)
     }
 
     /// Collects pages until every partition has a read quorum.
-    async fn query_quorum(
-        &mut self,
-        db: &Db<'_>,
-        limit: u32,
-        deadline: Instant,
-    ) -> Result<Vec<KeysPage>, Error> {
+    async fn query_quorum(&mut self, db: &Db<'_>, limit: u32) -> Result<Vec<KeysPage>, Error> {
         let generation = db.node.view().lifecycles.generation(&self.bucket);
         let (requests, mut tallies) = self.plan(db, limit)?;
         let query_shard = |node: NodeId, shard: u8, delay: Option<Duration>| {
@@ -118,11 +145,6 @@ impl KeyScan {
                 Ok(Response::Keys(page)) if page.generation != generation => continue,
                 Ok(Response::Keys(page)) => *page,
                 Ok(_) => return Err(Error::UnexpectedResponse),
-                // This page's other requests may be using all of the node's request slots.
-                Err(Error::Request(RequestError::Overloaded)) if db.node.instant() < deadline => {
-                    in_flight.push(query_shard(node, shard, Some(RETRY_DELAY)));
-                    continue;
-                }
                 Err(error) if error.is_unavailable() => continue,
                 Err(error) => return Err(error),
             };

@@ -44,7 +44,7 @@ pub use budget::{
 };
 pub use bulk_delete::BulkDelete;
 pub use collections::{MAX_DOCUMENT_BYTES, MemberPage, as_string, has_members};
-pub use db::{Db, Expiry, response_bytes};
+pub use db::{Db, Expiry};
 pub use error::{Error, HAS_SIBLINGS, MAX_REQUEST_BYTES, SizeLimit};
 pub use keys::KeyScan;
 pub use node::{KeyLock, Node};

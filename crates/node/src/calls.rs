@@ -1,14 +1,17 @@
 //! Tracks one shard's client requests from submission until their callers receive the results.
 //!
 //! All requests share one table, which avoids a channel and a timer per request. The shard dequeues requests
-//! in batches, and delivers all results from one loop iteration together.
+//! in batches, as its [`AdmissionQueue`] allows, and delivers all results from one loop iteration together.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use slab::Slab;
+use stator_core::admission::{
+    AdmissionLimits, AdmissionQueue, Completion, Cost, Origin, Permit, Verdict,
+};
 use stator_core::protocol::request::{
     ClientRequest, ClientRequestId, ClientResult, Operation, RequestError,
 };
@@ -35,14 +38,15 @@ pub(crate) type CallOutcome = Option<(ClientResult, StageTimes)>;
 #[derive(Debug)]
 pub(crate) struct Calls {
     table: Mutex<Table>,
-    max_queued: usize,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Table {
     /// Requests that the shard has not dequeued yet.
-    queued: VecDeque<ClientRequest>,
-    /// One slot per waiting caller.
+    admission: AdmissionQueue<ClientRequestId>,
+    /// Whether all queued requests had to wait when the shard last polled, and nothing has changed since.
+    is_blocked: bool,
+    /// One slot per request that a caller waits for, or that the shard is executing.
     slots: Slab<Slot>,
     sequence: u32,
     shard_waker: Option<Waker>,
@@ -55,6 +59,11 @@ struct Slot {
     id: ClientRequestId,
     deadline: Deadline,
     dequeued_at: Instant,
+    /// Present until the shard dequeues the request.
+    operation: Option<Operation>,
+    /// Present while the shard executes the request.
+    permit: Option<Permit>,
+    has_caller: bool,
     waker: Option<Waker>,
     outcome: Poll<CallOutcome>,
 }
@@ -63,37 +72,69 @@ const fn slot_index(id: ClientRequestId) -> usize {
     id.0 as u32 as usize
 }
 
+fn find_slot(slots: &mut Slab<Slot>, id: ClientRequestId) -> Option<&mut Slot> {
+    slots.get_mut(slot_index(id)).filter(|slot| slot.id == id)
+}
+
 impl Table {
-    /// Returns `None` if the caller has dropped the request.
-    fn slot(&mut self, id: ClientRequestId) -> Option<&mut Slot> {
-        self.slots.get_mut(slot_index(id)).filter(|slot| slot.id == id)
+    const fn is_ready(&self) -> bool {
+        self.admission.queued() > 0 && !self.is_blocked
+    }
+
+    /// Ends a caller's wait. The slot stays until the shard has returned its permit.
+    #[inline]
+    fn leave(&mut self, id: ClientRequestId) -> Poll<CallOutcome> {
+        let slot = &mut self.slots[slot_index(id)];
+        if slot.permit.is_none() {
+            return self.slots.remove(slot_index(id)).outcome;
+        }
+        (slot.has_caller, slot.waker) = (false, None);
+        Poll::Ready(None)
     }
 }
 
-/// Creates a call table that queues at most `max_queued` requests, and returns its two sides.
-pub(crate) fn calls(max_queued: usize) -> (Arc<Calls>, CallReceiver) {
-    let calls = Arc::new(Calls { table: Mutex::default(), max_queued });
+/// Creates a call table, and returns its two sides.
+pub(crate) fn calls(limits: AdmissionLimits) -> (Arc<Calls>, CallReceiver) {
+    let table = Table {
+        admission: AdmissionQueue::new(limits),
+        is_blocked: false,
+        slots: Slab::new(),
+        sequence: 0,
+        shard_waker: None,
+        is_closed: false,
+    };
+    let calls = Arc::new(Calls { table: Mutex::new(table) });
     (Arc::clone(&calls), CallReceiver { calls, results: Vec::new(), wakers: Vec::new() })
 }
 
 impl Calls {
+    #[inline]
     pub(crate) fn submit(
         &self,
         operation: Operation,
-        deadline: Deadline,
+        origin: Origin,
+        now: Instant,
+        timeout: Duration,
     ) -> Result<Call<'_>, RequestError> {
+        let (cost, deadline) = (Cost::of(&operation), Deadline::after(now, timeout));
         let mut table = self.table.lock();
         if table.is_closed {
             return Err(RequestError::NotMember);
         }
-        if table.queued.len() >= self.max_queued {
-            return Err(RequestError::Overloaded);
-        }
         table.sequence = table.sequence.wrapping_add(1);
         let id = ClientRequestId(u64::from(table.sequence) << 32 | table.slots.vacant_key() as u64);
-        let dequeued_at = Instant::default();
-        table.slots.insert(Slot { id, deadline, dequeued_at, waker: None, outcome: Poll::Pending });
-        table.queued.push_back(ClientRequest { id, operation, deadline });
+        table.admission.push(now, origin, cost, deadline, id)?;
+        table.is_blocked = false;
+        table.slots.insert(Slot {
+            id,
+            deadline,
+            dequeued_at: now,
+            operation: Some(operation),
+            permit: None,
+            has_caller: true,
+            waker: None,
+            outcome: Poll::Pending,
+        });
         let waker = table.shard_waker.take();
         drop(table);
         if let Some(waker) = waker {
@@ -103,12 +144,16 @@ impl Calls {
     }
 
     pub(crate) fn queued(&self) -> usize {
-        self.table.lock().queued.len()
+        self.table.lock().admission.queued()
     }
 
-    /// Abandons the requests whose deadline had passed by `cutoff`.
+    /// Abandons the requests whose deadline had passed by `cutoff`. While the shard runs, it decides about the
+    /// queued ones itself.
     pub(crate) fn expire(&self, cutoff: Instant) {
-        self.abandon(|slot| slot.deadline.is_expired(cutoff));
+        let is_hung = self.table.lock().admission.polled_at() < cutoff;
+        self.abandon(|slot| {
+            slot.deadline.is_expired(cutoff) && (is_hung || slot.operation.is_none())
+        });
     }
 
     /// Abandons all pending requests, and refuses new ones.
@@ -121,7 +166,7 @@ impl Calls {
         let mut wakers = Vec::new();
         for (_, slot) in &mut self.table.lock().slots {
             if slot.outcome.is_pending() && predicate(slot) {
-                slot.outcome = Poll::Ready(None);
+                (slot.outcome, slot.operation) = (Poll::Ready(None), None);
                 wakers.extend(slot.waker.take());
             }
         }
@@ -141,14 +186,14 @@ impl Call<'_> {
     #[inline]
     pub(crate) fn poll(&mut self, context: &Context<'_>) -> Poll<CallOutcome> {
         let Some(id) = self.id else { return Poll::Ready(None) };
-        let slots = &mut self.calls.table.lock().slots;
-        let slot = &mut slots[slot_index(id)];
+        let mut table = self.calls.table.lock();
+        let slot = &mut table.slots[slot_index(id)];
         if slot.outcome.is_pending() {
             slot.waker = Some(context.waker().clone());
             return Poll::Pending;
         }
         self.id = None;
-        slots.remove(slot_index(id)).outcome
+        table.leave(id)
     }
 }
 
@@ -156,7 +201,7 @@ impl Drop for Call<'_> {
     #[inline]
     fn drop(&mut self) {
         if let Some(id) = self.id {
-            self.calls.table.lock().slots.remove(slot_index(id));
+            let _ = self.calls.table.lock().leave(id);
         }
     }
 }
@@ -172,32 +217,73 @@ pub(crate) struct CallReceiver {
 }
 
 impl CallReceiver {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.calls.queued() == 0
+    /// Whether a queued request may be able to start.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.calls.table.lock().is_ready()
     }
 
-    /// Ready once a request is queued.
-    pub(crate) fn poll_queued(&self, context: &Context<'_>) -> Poll<()> {
+    /// Ready once [`Self::is_ready`].
+    pub(crate) fn poll_ready(&self, context: &Context<'_>) -> Poll<()> {
         let mut table = self.calls.table.lock();
-        if !table.queued.is_empty() {
+        if table.is_ready() {
             return Poll::Ready(());
         }
         table.shard_waker = Some(context.waker().clone());
         Poll::Pending
     }
 
-    /// Moves up to `max` requests to `batch`. Returns whether more are queued.
-    pub(crate) fn take(&self, max: usize, now: Instant, batch: &mut Vec<ClientRequest>) -> bool {
-        let mut table = self.calls.table.lock();
-        while batch.len() < max
-            && let Some(request) = table.queued.pop_front()
-        {
-            if let Some(slot) = table.slot(request.id) {
-                slot.dequeued_at = now;
-                batch.push(request);
+    /// When to call [`Self::take`] at the latest.
+    pub(crate) fn wake_at(&self) -> Option<Instant> {
+        self.calls.table.lock().admission.wake_at()
+    }
+
+    /// Moves up to `max` admitted requests to `batch`, for a shard that has `shard_requests` in progress.
+    /// Returns whether more may be ready.
+    pub(crate) fn take(
+        &mut self,
+        max: usize,
+        now: Instant,
+        shard_requests: usize,
+        batch: &mut Vec<ClientRequest>,
+    ) -> bool {
+        let table = &mut *self.calls.table.lock();
+        while batch.len() < max && table.admission.queued() > 0 {
+            match table.admission.poll(now, shard_requests + batch.len()) {
+                Some(Verdict::Start(id, permit)) => {
+                    let slot = find_slot(&mut table.slots, id);
+                    let Some((operation, slot)) =
+                        slot.and_then(|slot| Some((slot.operation.take()?, slot)))
+                    else {
+                        table.admission.finish(now, permit, Completion::Failed);
+                        continue;
+                    };
+                    (slot.deadline, slot.dequeued_at) = (permit.deadline(), now);
+                    slot.permit = Some(permit);
+                    batch.push(ClientRequest { id, operation, deadline: slot.deadline });
+                }
+                Some(Verdict::Refuse(id, error)) => {
+                    if let Some(slot) = find_slot(&mut table.slots, id) {
+                        slot.dequeued_at = now;
+                        self.results.push((id, Err(error), None));
+                    }
+                }
+                None => {
+                    table.is_blocked = true;
+                    return false;
+                }
             }
         }
-        !table.queued.is_empty()
+        table.admission.queued() > 0
+    }
+
+    /// Records that starting a request has loaded `bytes` from the store.
+    #[cold]
+    pub(crate) fn record_read(&self, id: ClientRequestId, bytes: usize) {
+        let table = &mut *self.calls.table.lock();
+        if let Some(permit) = find_slot(&mut table.slots, id).and_then(|slot| slot.permit.as_mut())
+        {
+            table.admission.record_read(permit, bytes);
+        }
     }
 
     /// Buffers a result until the next [`Self::flush`].
@@ -215,17 +301,26 @@ impl CallReceiver {
             return;
         }
         let Now { instant: completed_at, wall } = now();
-        let mut table = self.calls.table.lock();
+        let mut guard = self.calls.table.lock();
+        let table = &mut *guard;
+        table.is_blocked = false;
         for (id, result, trace) in self.results.drain(..) {
+            let Some(slot) = find_slot(&mut table.slots, id) else { continue };
+            if let Some(permit) = slot.permit.take() {
+                table.admission.finish(completed_at, permit, Completion::of(&result));
+            }
             // The caller may have given up, although its request was executed.
-            let Some(slot) = table.slot(id) else { continue };
+            if !slot.has_caller {
+                table.slots.remove(slot_index(id));
+                continue;
+            }
             let stages = StageTimes { dequeued_at: slot.dequeued_at, completed_at, wall, trace };
             slot.outcome = Poll::Ready(Some((result, stages)));
             if let Some(waker) = slot.waker.take() {
                 self.wakers.push(waker);
             }
         }
-        drop(table);
+        drop(guard);
         self.wakers.drain(..).for_each(Waker::wake);
     }
 }

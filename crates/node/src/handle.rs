@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use stator_core::access::Denied;
+use stator_core::admission::{Class, Origin, UserId};
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminError, AdminRequest, AdminResult};
 use stator_core::object::context::{ContextError, SealedContext};
@@ -33,6 +34,7 @@ use crate::me::Me;
 use crate::membership::ReadinessGate;
 use crate::pubsub::{PubSub, Subscribers};
 use crate::pubsub_peers::PubSubPeers;
+use crate::service::ServiceLevel;
 use crate::shard::{RouteTarget, Shards, resolve_route, sealer};
 use crate::slow::SlowLog;
 use crate::stats::{Api, ApiCounters, BucketCounters, Counters, NodeStats, WriterCounters};
@@ -119,7 +121,21 @@ impl NodeHandle {
     /// Submits a request to its shard immediately. The request completes within `timeout`, capped at
     /// [`Deadline::MAX_TIMEOUT`]. A write is either acknowledged, refused or indeterminate (safety rule 9).
     pub fn request(&self, operation: Operation, timeout: Duration) -> ResponseFuture<'_> {
-        ResponseFuture::submit(self, operation, timeout)
+        self.request_from(
+            Origin { user: UserId::default(), class: Class::Capped },
+            operation,
+            timeout,
+        )
+    }
+
+    /// Like [`Self::request`], but `origin` decides how the request waits for its turn.
+    pub fn request_from(
+        &self,
+        origin: Origin,
+        operation: Operation,
+        timeout: Duration,
+    ) -> ResponseFuture<'_> {
+        ResponseFuture::submit(self, operation, timeout, origin)
     }
 
     /// Whether the cluster has users or limits.
@@ -277,13 +293,19 @@ impl NodeHandle {
             return peers_unreachable("not every member has been contacted yet");
         }
         let mut shards = shared.shards.mailboxes().iter();
-        if !shards.all(|shard| shard.has_served.load(Ordering::Acquire)) {
+        if !shards.all(|shard| shard.service.has_served.load(Ordering::Acquire)) {
             return peers_unreachable(
                 "too few members can be reached for a put and a get with default settings: check \
                  that the other members are running and that this node can reach their peer ports",
             );
         }
         Readiness::Ready
+    }
+
+    /// How well the node can serve at the moment, provided that it is ready.
+    pub fn service_level(&self) -> ServiceLevel {
+        let levels = self.shared.shards.mailboxes().iter().map(|shard| shard.service.level());
+        levels.max().unwrap_or(ServiceLevel::Full)
     }
 
     pub fn me(&self) -> NodeId {

@@ -41,6 +41,7 @@ mod pubsub_peers;
 mod request_tag;
 mod restore;
 mod salvage;
+mod service;
 mod shard;
 mod shutdown;
 mod slow;
@@ -68,6 +69,7 @@ pub use pubsub::{PubSub, Subscribers};
 pub use request_tag::RequestTag;
 pub use restore::{RestoreOutcome, RestoreScope, declare_restore};
 pub use salvage::{AcceptedLoss, accept_loss};
+pub use service::ServiceLevel;
 pub use span::Traces;
 #[cfg(feature = "otlp")]
 pub use span::{Attribute, Span, SpanId, SpanIds, SpanKind, SpanSink, TraceId, TraceParent};

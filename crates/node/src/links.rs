@@ -37,7 +37,7 @@ pub(crate) use outbound::SendError;
 pub(crate) use trunk::Trunks;
 
 use self::dialer::{ActiveConnection, Dialer};
-use self::outbound::Outbound;
+use self::outbound::{Outbound, WhenFull};
 use self::trunk::{TRUNK_LANE, Trunk};
 use crate::me::Me;
 
@@ -168,13 +168,21 @@ impl Links {
         self.peers.iter().filter(|(_, peer)| peer.is_connected()).count()
     }
 
+    /// Whether the queue to a peer has reached its limit.
+    pub(crate) fn is_full(&self, peer: NodeId) -> bool {
+        self.peers.get(peer).is_some_and(|peer| {
+            peer.outbound.is_full()
+                || peer.shared.as_ref().is_some_and(|shared| shared.trunk.outbound.is_full())
+        })
+    }
+
     /// Queues a frame for a peer, to be sent by the next [`Self::flush`]. `encode` appends its payload.
     pub(crate) fn send(
         &mut self,
         to: NodeId,
         encode: impl FnOnce(&mut BytesMut),
     ) -> Result<(), SendError> {
-        self.push(to, true, |queue, _| queue.push(encode)).map(drop)
+        self.push(to, true, WhenFull::Refuse, |queue, _| queue.push(encode)).map(drop)
     }
 
     /// Like [`Self::send`], but for a shard message. Returns its size, which is approximate if it was added
@@ -184,8 +192,10 @@ impl Links {
         to: NodeId,
         message: &ShardMessage,
     ) -> Result<usize, SendError> {
-        let queued_bytes =
-            self.push(to, !message.is_probe(), |queue, encoder| encoder.push(message, queue))?;
+        let when_full = if message.is_response() { WhenFull::Accept } else { WhenFull::Refuse };
+        let queued_bytes = self.push(to, !message.is_probe(), when_full, |queue, encoder| {
+            encoder.push(message, queue)
+        })?;
         Ok(queued_bytes.saturating_sub(HEADER_LEN))
     }
 
@@ -193,10 +203,11 @@ impl Links {
         &mut self,
         to: NodeId,
         needs_connection: bool,
+        when_full: WhenFull,
         push: impl FnOnce(&mut FrameQueue, &mut ShardEncoder) -> Result<(), FrameError>,
     ) -> Result<usize, SendError> {
         let peer = self.peers.get_mut(to).ok_or(SendError::NotConnected)?;
-        let queued_bytes = peer.queue(needs_connection).push(push)?;
+        let queued_bytes = peer.queue(needs_connection).push(when_full, push)?;
         if self.dirty.iter().all(|&node| node != to) {
             self.dirty.push(to);
         }

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpStream;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use stator_core::admission::AdmissionLimits;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminRequest, AdminResult};
 use stator_core::membership::effect::{MembershipInput, SaveId};
@@ -20,6 +20,7 @@ use tokio::time::timeout;
 
 use crate::calls::{CallReceiver, Calls, calls};
 use crate::links::Decoder;
+use crate::service::ServiceFlags;
 
 /// How many events from other threads may wait for a shard.
 const SHARD_QUEUE_CAPACITY: usize = 1024;
@@ -57,8 +58,7 @@ pub(crate) struct ShardMailbox {
     pub(crate) events: mpsc::Sender<ShardEvent>,
     /// If this queue is full, the shard is overloaded.
     pub(crate) calls: Arc<Calls>,
-    /// Whether the shard has ever been able to execute requests with default settings.
-    pub(crate) has_served: Arc<AtomicBool>,
+    pub(crate) service: Arc<ServiceFlags>,
 }
 
 impl ShardMailbox {
@@ -79,16 +79,16 @@ impl ShardMailbox {
 pub(crate) struct ShardReceiver {
     pub(crate) events: mpsc::Receiver<ShardEvent>,
     pub(crate) calls: CallReceiver,
-    pub(crate) has_served: Arc<AtomicBool>,
+    pub(crate) service: Arc<ServiceFlags>,
 }
 
-pub(crate) fn mailbox(max_calls: usize) -> (ShardMailbox, ShardReceiver) {
+pub(crate) fn mailbox(limits: AdmissionLimits) -> (ShardMailbox, ShardReceiver) {
     let (events, events_rx) = mpsc::channel(SHARD_QUEUE_CAPACITY);
-    let (calls, calls_rx) = calls(max_calls.max(1));
-    let has_served = Arc::new(AtomicBool::new(false));
+    let (calls, calls_rx) = calls(limits);
+    let service = Arc::<ServiceFlags>::default();
     let receiver =
-        ShardReceiver { events: events_rx, calls: calls_rx, has_served: Arc::clone(&has_served) };
-    (ShardMailbox { events, calls, has_served }, receiver)
+        ShardReceiver { events: events_rx, calls: calls_rx, service: Arc::clone(&service) };
+    (ShardMailbox { events, calls, service }, receiver)
 }
 
 /// How many messages may wait for membership.

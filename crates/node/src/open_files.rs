@@ -32,19 +32,23 @@ const fn peer_limit(limit: u64) -> u64 {
     limit - if reserved < MAX_STORE_RESERVE { reserved } else { MAX_STORE_RESERVE }
 }
 
+/// How many descriptors were in use, at least, when a connection was opened.
+pub fn in_use(connection: &impl AsFd) -> u64 {
+    u64::try_from(connection.as_fd().as_raw_fd()).unwrap_or_default()
+}
+
 fn is_below_limit(connection: &impl AsFd, share: impl Fn(u64) -> u64) -> bool {
-    let fd = u64::try_from(connection.as_fd().as_raw_fd()).unwrap_or_default();
-    limit().is_none_or(|limit| fd < share(limit))
+    limit().is_none_or(|limit| in_use(connection) < share(limit))
 }
 
 /// Whether a client's new connection leaves enough files for peers and the store. If not, it must be
 /// refused.
-pub fn can_accept_client(connection: &impl AsFd) -> bool {
+pub(crate) fn can_accept_client(connection: &impl AsFd) -> bool {
     is_below_limit(connection, client_limit)
 }
 
 /// Whether a peer's new connection leaves enough files for the store.
-pub(crate) fn can_accept_peer(connection: &impl AsFd) -> bool {
+pub fn can_accept_peer(connection: &impl AsFd) -> bool {
     is_below_limit(connection, peer_limit)
 }
 

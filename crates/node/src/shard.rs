@@ -6,6 +6,7 @@
 
 mod alarm;
 mod core_loop;
+mod deferred;
 mod headroom;
 mod reader;
 mod route;
@@ -20,6 +21,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use stator_core::admission::AdmissionLimits;
 use stator_core::identity::ClusterId;
 use stator_core::object::context::{ContextKey, Sealer};
 use stator_core::protocol::store::Store;
@@ -43,6 +45,9 @@ pub(crate) use route::{RouteTarget, resolve_route, shard_for_partition};
 const EXPIRY_GRACE_MICROS: u64 = 750_000;
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The size of the large operations that all shards together have in flight.
+const MAX_IN_FLIGHT_BYTES: usize = 64 << 20;
+
 /// The resources shared by all shards of a node.
 pub(crate) struct ShardParts {
     pub(crate) trunks: Arc<Trunks>,
@@ -58,6 +63,13 @@ pub(crate) struct ShardParts {
     pub(crate) store_dir: PathBuf,
     /// Whether the store has survived since the node last ran.
     pub(crate) store_condition: StoreCondition,
+}
+
+impl ShardParts {
+    fn admission_limits(&self) -> AdmissionLimits {
+        let max_bytes = self.me.per_shard_limit(MAX_IN_FLIGHT_BYTES);
+        AdmissionLimits { max_requests: self.config.max_requests, max_bytes }
+    }
 }
 
 /// All shards of a node. They don't start until the cluster id is known, because they need it to seal
@@ -82,7 +94,7 @@ impl Shards {
     pub(crate) fn start(&self, cluster: ClusterId) {
         let Some(parts) = self.parts.lock().take().map(Arc::new) else { return };
         let (mailboxes, receivers): (Vec<_>, Vec<_>) =
-            (0..parts.me.shards).map(|_| mailbox(parts.config.max_requests)).unzip();
+            (0..parts.me.shards).map(|_| mailbox(parts.admission_limits())).unzip();
         let mailboxes: Arc<[ShardMailbox]> = mailboxes.into();
         let sealer = sealer(&parts.me.keyring, cluster);
         let mut runtimes = Vec::with_capacity(receivers.len());

@@ -3,6 +3,7 @@
 //! ```text
 //! caller     a client's identity and permissions
 //! guarded    one client's access to the node; checks every request
+//! connections  the share of connections that a user may have
 //! passwords  password hashing, with bounded concurrency and a cache
 //! claims     signed tokens for console sessions and node-to-node requests
 //! sign_outs  the rate limit for sign-outs
@@ -21,6 +22,7 @@
 mod audit;
 mod caller;
 mod claims;
+mod connections;
 mod guarded;
 mod limits;
 mod passwords;
@@ -44,6 +46,7 @@ pub(crate) use self::audit::BackupStep;
 pub(crate) use self::caller::{Caller, Requirement, Resource};
 use self::claims::Signer;
 pub(crate) use self::claims::{Claims, PeerScope, SESSION_TTL, Session};
+pub(crate) use self::connections::ConnectionSlot;
 pub(crate) use self::guarded::{GuardedBackend, WATCH_PERMISSIONS};
 pub(crate) use self::limits::{Admission, RequestCounts};
 use self::passwords::Passwords;
@@ -52,6 +55,7 @@ use self::rate_limit::RequestRateLimiter;
 use self::sign_outs::SignOutLimiter;
 use self::sizes::BucketSizeCache;
 use crate::backend::Backend;
+use crate::budget::Budget;
 
 /// How long a sign-out waits for the membership service to record it.
 const SIGN_OUT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -71,6 +75,8 @@ struct Inner {
     sign_outs: SignOutLimiter,
     rate_limiter: RequestRateLimiter,
     sizes: BucketSizeCache,
+    /// Counts the open connections of each user. The listeners enforce the limit.
+    connections: Budget,
     audit: Option<Audit>,
     failed_sign_ins: AtomicU64,
 }
@@ -101,6 +107,7 @@ impl AccessControl {
             sign_outs: SignOutLimiter::default(),
             rate_limiter: RequestRateLimiter::default(),
             sizes: BucketSizeCache::default(),
+            connections: Budget::new(usize::MAX),
             audit,
             failed_sign_ins: AtomicU64::new(0),
         }))

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::Either;
 use stator_core::access::Denied;
+use stator_core::admission::Origin;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminRequest, AdminResult};
 use stator_core::object::context::{ContextError, SealedContext};
@@ -19,7 +20,9 @@ use stator_core::protocol::request::{ClientResult, Operation};
 use stator_core::protocol::status::NodeStatus;
 use stator_core::ring::view::View;
 use stator_db::KeyLock;
-use stator_node::{NodeStats, PubSub, Readiness, ResponseFuture, Subscribers, TopKeys};
+use stator_node::{
+    NodeStats, PubSub, Readiness, ResponseFuture, ServiceLevel, Subscribers, TopKeys,
+};
 use tokio::runtime::Handle;
 
 /// The default timeout for data requests.
@@ -35,8 +38,18 @@ pub type OperationFuture<'a> = Either<ResponseFuture<'a>, BackendFuture<'a, Clie
 ///
 /// Dropping a returned future only stops waiting: a write that was sent still proceeds.
 pub trait Backend: Send + Sync + 'static {
-    /// Sends an operation to its key's shard, which responds within `timeout`.
+    /// Sends an operation to its key's shard, which responds within `timeout`. It is never shed.
     fn request(&self, operation: Operation, timeout: Duration) -> OperationFuture<'_>;
+
+    /// Like [`Self::request`], but `origin` decides how the operation waits for its turn.
+    fn request_from(
+        &self,
+        _origin: Origin,
+        operation: Operation,
+        timeout: Duration,
+    ) -> OperationFuture<'_> {
+        self.request(operation, timeout)
+    }
 
     /// Locks `key` against this node's other clients, waiting if necessary. The default does nothing, which
     /// suits a backend without clients of its own.
@@ -95,6 +108,10 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     fn readiness(&self) -> Readiness;
+
+    fn service_level(&self) -> ServiceLevel {
+        ServiceLevel::Full
+    }
 
     fn me(&self) -> NodeId;
 

@@ -1,6 +1,6 @@
 //! The APIs of a node: HTTP, the Redis protocol, and the native protocol.
 //!
-//! The APIs are independent of each other. Shared code is in `listener`, `access`, `tls`, `memory`,
+//! The APIs are independent of each other. Shared code is in `listener`, `access`, `tls`, `memory`, `budget`,
 //! `workers`, `feed`, `freeze`, `local`, `locate` and `clock`.
 //!
 //! An API contains no data logic: it parses a request, makes one call to [`stator_db::Db`], and encodes the
@@ -12,6 +12,7 @@
 pub mod access;
 mod ages;
 pub mod backend;
+mod budget;
 mod clock;
 mod fault_tolerance;
 mod feed;

@@ -6,7 +6,6 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use socket2::SockRef;
-use stator_node::open_files;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
@@ -14,6 +13,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep_until, timeout};
 
+use crate::access::ConnectionSlot;
 use crate::freeze::{Backlog, FreezeDetector, TrackedSocket};
 use crate::socket::Socket;
 use crate::tls::AcceptError;
@@ -66,15 +66,15 @@ impl Default for ConnectionLimits {
 }
 
 /// Accepts connections until `shutdown` resolves, spawning a task for each on the runtime returned by
-/// `runtime`. Connections beyond the limit are refused. Returns the tasks that are still running.
+/// `runtime`. Connections beyond the limit get `refusal`, except for a few spare ones. Returns the tasks that are still running.
 pub(crate) async fn accept<F>(
     listener: &TcpListener,
     freezes: &FreezeDetector,
     limits: ConnectionLimits,
     shutdown: impl Future<Output = ()>,
-    refuse: impl Fn(&TcpStream),
+    refusal: &[u8],
     runtime: impl Fn() -> Option<Handle>,
-    mut serve: impl FnMut(TrackedSocket) -> F,
+    mut serve: impl FnMut(TrackedSocket, ConnectionSlot) -> F,
 ) -> JoinSet<()>
 where
     F: Future<Output = ()> + Send + 'static,
@@ -106,32 +106,41 @@ where
                 Err(_) => return connections,
             },
         };
-        let mut serve = |stream| serve(TrackedSocket::new(stream, backlog.arrival()));
-        match accepted {
-            Ok(stream) if connections.len() >= limits.max_connections => {
-                refuse(&stream);
-                refusals.record("the limit of connections is reached");
-            }
-            Ok(stream) if !open_files::can_accept_client(&stream) => {
-                refuse(&stream);
-                refusals.record(
-                    "the remaining file descriptors are reserved for peers and the store: raise \
-                     the limit (`ulimit -n`, or LimitNOFILE in systemd)",
-                );
-            }
-            Ok(stream) => match runtime() {
-                None => drop(connections.spawn(serve(stream))),
-                Some(runtime) => match move_to(&runtime, stream) {
-                    Ok(stream) => drop(connections.spawn_on(serve(stream), &runtime)),
-                    Err(error) => tracing::debug!(%error, "a connection could not be set up"),
-                },
-            },
+        let stream = match accepted {
+            Ok(stream) => stream,
             Err(error) => {
                 tracing::warn!(%error, "a connection could not be accepted");
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
+                continue;
             }
+        };
+        let slot = ConnectionSlot::new(&stream, connections.len(), limits.max_connections);
+        if slot.as_ref().is_none_or(ConnectionSlot::is_spare) {
+            refusals.record(if connections.len() >= limits.max_connections {
+                "the limit of connections is reached"
+            } else {
+                "the remaining file descriptors are reserved for peers and the store: raise \
+                 the limit (`ulimit -n`, or LimitNOFILE in systemd)"
+            });
+        }
+        let Some(slot) = slot else {
+            refuse(&stream, refusal);
+            continue;
+        };
+        let serve = |stream| serve(TrackedSocket::new(stream, backlog.arrival()), slot);
+        match runtime() {
+            None => drop(connections.spawn(serve(stream))),
+            Some(runtime) => match move_to(&runtime, stream) {
+                Ok(stream) => drop(connections.spawn_on(serve(stream), &runtime)),
+                Err(error) => tracing::debug!(%error, "a connection could not be set up"),
+            },
         }
     }
+}
+
+/// Sends a refusal if that is possible without blocking. Otherwise the client just sees the connection close.
+pub(crate) fn refuse(stream: &TcpStream, refusal: &[u8]) {
+    let _ = SockRef::from(stream).send(refusal);
 }
 
 /// Accepts the next connection. After a process freeze, polls the kernel directly to detect when the backlog

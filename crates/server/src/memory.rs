@@ -7,7 +7,6 @@
 //! disconnected.
 
 mod stall;
-mod throttle;
 mod workspace;
 
 use std::collections::HashMap;
@@ -20,8 +19,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 pub(crate) use stall::{Progress, StallTracker};
-use throttle::Throttle;
 pub(crate) use workspace::{IsNext, Workspace};
+
+use crate::budget::OTHER_USERS_DIVISOR;
 
 /// The default memory budget for all requests.
 const DEFAULT_BUDGET_BYTES: usize = 512 * 1024 * 1024;
@@ -41,8 +41,6 @@ const WAITING_DIVISOR: usize = 2;
 const REQUEST_RESERVE_DIVISOR: usize = 4;
 /// Large requests share `budget / LARGE_REQUESTS_DIVISOR` ([`workspace`]), of which one user may take half.
 const LARGE_REQUESTS_DIVISOR: usize = 4;
-/// Each user must leave `budget / OTHER_USERS_DIVISOR` for other users.
-const OTHER_USERS_DIVISOR: usize = 8;
 
 /// A client that holds memory until a transfer completes.
 pub(crate) trait Holder: Send + Sync {
@@ -86,7 +84,6 @@ struct Pools {
     shared: Arc<Semaphore>,
     /// Lets one request grow beyond `shared`.
     overflow: Arc<Semaphore>,
-    throttle: Throttle,
 }
 
 impl Pools {
@@ -103,7 +100,6 @@ impl Pools {
             responses: Arc::new(pool(bytes - bytes / REQUEST_RESERVE_DIVISOR)),
             shared: Arc::new(pool(shared)),
             overflow: Arc::new(Semaphore::new(1)),
-            throttle: Throttle::new(is_per_user),
         }
     }
 }
@@ -167,14 +163,6 @@ impl Memory {
             })
         });
         Self { shared: Arc::clone(&self.shared), user }
-    }
-
-    pub(crate) fn bytes(&self) -> usize {
-        self.shared.bytes
-    }
-
-    pub(crate) fn throttle(&self) -> &Throttle {
-        &self.user.as_deref().unwrap_or(&self.shared.node).throttle
     }
 
     /// Registers a client, so that it can be evicted if it stalls while holding memory.

@@ -33,8 +33,6 @@ pub struct NativeConfig {
     pub max_key_bytes: usize,
     /// The largest accepted value, in bytes.
     pub max_object_bytes: usize,
-    /// The maximum number of operations in flight across all connections. Further ones wait.
-    pub max_in_flight: usize,
     /// The request memory pool, shared with the node's other APIs.
     pub memory: Memory,
     /// Detects process freezes. Writes that were queued during one are refused.
@@ -48,7 +46,6 @@ impl Default for NativeConfig {
         Self {
             max_key_bytes: 64 * 1024,
             max_object_bytes: 8 * 1024 * 1024,
-            max_in_flight: 1024,
             memory: Memory::default(),
             freezes: FreezeDetector::default(),
             access: AccessControl::default(),

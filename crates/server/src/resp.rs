@@ -4,9 +4,9 @@
 //! connection  a TCP connection: input, commands in flight, output
 //! request     parses requests, within limits; inline commands
 //! batch       pipelined commands that may run at the same time
-//! window, reads   how many operations one connection, and all reads, may have at the node at a time
 //! executor    runs the commands of stator-redis for one connection
 //! commands    connection and server commands
+//! failover    moves clients away from nodes that can't serve them
 //! permissions checks the permissions that a command's row requires
 //! client      per-connection state: protocol, database, name, user, transaction
 //! scripts     the scripts of clients, and the threads that run them
@@ -27,15 +27,13 @@ mod client;
 mod commands;
 mod connection;
 mod executor;
+mod failover;
 mod notifications;
 mod permissions;
 mod rates;
-mod reads;
 mod request;
 mod scripts;
-mod semaphore;
 mod subscriptions;
-mod window;
 
 pub use connection::{serve, serve_with_limits};
 
@@ -57,8 +55,6 @@ pub struct RespConfig {
     pub max_object_bytes: usize,
     /// The timeout for data requests.
     pub request_timeout: Duration,
-    /// The maximum number of operations in flight across all connections. Further ones wait.
-    pub max_in_flight: usize,
     /// The request memory pool, shared with the node's other APIs.
     pub memory: Memory,
     /// Detects process freezes. Writes that were queued during one are refused.
@@ -77,7 +73,6 @@ impl Default for RespConfig {
             max_key_bytes: 64 * 1024,
             max_object_bytes: 8 * 1024 * 1024,
             request_timeout: DEFAULT_TIMEOUT,
-            max_in_flight: 1024,
             memory: Memory::default(),
             freezes: FreezeDetector::default(),
             max_unread_bytes: 64 * 1024 * 1024,

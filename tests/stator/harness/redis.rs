@@ -47,6 +47,11 @@ impl Redis {
         }
     }
 
+    /// Waits for more input, and returns whether the node has closed the connection instead.
+    pub(crate) fn is_closed(&mut self) -> bool {
+        self.stream.fill_buf().expect("the node closes in time").is_empty()
+    }
+
     /// Sends a command and reads its reply.
     pub(crate) fn call(&mut self, args: &[&str]) -> String {
         self.send(args);

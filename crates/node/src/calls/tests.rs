@@ -1,6 +1,6 @@
 use std::future::poll_fn;
-use std::time::Duration;
 
+use stator_core::admission::{Class, UserId};
 use stator_core::quorum::QuorumOptions;
 
 use super::*;
@@ -9,12 +9,18 @@ use crate::me::tests::key;
 fn submit(calls: &Calls, seconds: u64) -> Result<Call<'_>, RequestError> {
     let get =
         Operation::Get { key: key("k"), quorum: QuorumOptions::default(), with_context: true };
-    calls.submit(get, Deadline::after(Instant::default(), Duration::from_secs(seconds)))
+    let origin = Origin { user: UserId::default(), class: Class::Interactive };
+    calls.submit(get, origin, Instant::default(), Duration::from_secs(seconds))
 }
 
-fn take(shard: &CallReceiver, max: usize) -> (Vec<ClientRequestId>, bool) {
+/// A table that runs `count` interactive requests at a time.
+fn calls(count: usize) -> (Arc<Calls>, CallReceiver) {
+    super::calls(AdmissionLimits { max_requests: 2 * count, max_bytes: 1 << 20 })
+}
+
+fn take(shard: &mut CallReceiver, max: usize) -> (Vec<ClientRequestId>, bool) {
     let mut batch = Vec::new();
-    let has_more = shard.take(max, Instant::default(), &mut batch);
+    let has_more = shard.take(max, Instant::default(), 0, &mut batch);
     (batch.iter().map(|request| request.id).collect(), has_more)
 }
 
@@ -23,40 +29,42 @@ fn poll_result(call: &mut Call<'_>) -> Poll<Option<ClientResult>> {
 }
 
 #[test]
-fn queue_is_bounded_and_drained_in_batches() {
-    let (calls, shard) = calls(3);
-    let pending: Vec<_> = (0..3).map(|_| submit(&calls, 1)).collect();
-    assert!(pending.iter().all(Result::is_ok));
-    assert_eq!(submit(&calls, 1).err(), Some(RequestError::Overloaded));
-    let (first, has_more) = take(&shard, 2);
-    assert!(first.len() == 2 && has_more && calls.queued() == 1);
-    let (second, has_more) = take(&shard, 2);
-    assert!(second.len() == 1 && !has_more && shard.is_empty());
+fn queue_is_drained_in_batches_up_to_limit() {
+    let (calls, mut shard) = calls(3);
+    let _pending: Vec<_> = (0..4).map(|_| submit(&calls, 1).expect("accepted")).collect();
+    let (first, has_more) = take(&mut shard, 2);
+    assert!(first.len() == 2 && has_more && calls.queued() == 2);
+    let (second, has_more) = take(&mut shard, 2);
+    assert!(second.len() == 1 && !has_more && !shard.is_ready());
+    shard.reply(first[0], Err(RequestError::Expired), None);
+    shard.flush(Now::default);
+    assert!(shard.is_ready());
 }
 
 #[test]
 fn dropped_request_is_not_executed() {
-    let (calls, shard) = calls(3);
+    let (calls, mut shard) = calls(3);
     drop(submit(&calls, 1));
     let _next = submit(&calls, 1);
-    assert_eq!(take(&shard, 3).0.len(), 1);
+    assert_eq!(take(&mut shard, 3).0.len(), 1);
 }
 
 #[test]
-fn late_result_does_not_reach_reused_slot() {
-    let (calls, mut shard) = calls(3);
+fn dropped_request_counts_until_shard_has_finished_it() {
+    let (calls, mut shard) = calls(1);
     let abandoned_call = submit(&calls, 1);
-    let first = take(&shard, 1).0[0];
+    let first = take(&mut shard, 1).0[0];
     drop(abandoned_call);
     let mut call = submit(&calls, 1).expect("there is room");
-    let second = take(&shard, 1).0[0];
-    assert_eq!(slot_index(first), slot_index(second));
+    assert_eq!(take(&mut shard, 1).0, []);
     shard.reply(first, Err(RequestError::Expired), None);
     shard.flush(Now::default);
     assert_eq!(poll_result(&mut call), Poll::Pending);
+    let second = take(&mut shard, 1).0[0];
     shard.reply(second, Err(RequestError::Forgotten), None);
     shard.flush(Now::default);
     assert_eq!(poll_result(&mut call), Poll::Ready(Some(Err(RequestError::Forgotten))));
+    assert!(calls.table.lock().slots.is_empty());
 }
 
 #[test]
@@ -77,8 +85,9 @@ fn calls_end_when_shard_hangs_or_stops() {
 async fn caller_and_shard_wake_each_other() {
     let (calls, mut shard) = calls(1);
     let shard = tokio::spawn(async move {
-        poll_fn(|context| shard.poll_queued(context)).await;
-        shard.reply(take(&shard, 1).0[0], Err(RequestError::Expired), None);
+        poll_fn(|context| shard.poll_ready(context)).await;
+        let id = take(&mut shard, 1).0[0];
+        shard.reply(id, Err(RequestError::Expired), None);
         shard.flush(Now::default);
         shard
     });

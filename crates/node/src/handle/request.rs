@@ -4,8 +4,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use stator_core::admission::Origin;
 use stator_core::protocol::request::{ClientResult, Operation, RequestError, Response};
-use stator_core::time::{Deadline, Instant};
+use stator_core::time::Instant;
 
 use super::{InFlightGuard, NodeHandle};
 use crate::calls::{Call, StageTimes};
@@ -35,7 +36,12 @@ struct Submission<'a> {
 }
 
 impl<'a> ResponseFuture<'a> {
-    pub(super) fn submit(handle: &'a NodeHandle, operation: Operation, timeout: Duration) -> Self {
+    pub(super) fn submit(
+        handle: &'a NodeHandle,
+        operation: Operation,
+        timeout: Duration,
+        origin: Origin,
+    ) -> Self {
         let started_at = handle.shared.me.clock.instant();
         Self {
             handle,
@@ -43,7 +49,7 @@ impl<'a> ResponseFuture<'a> {
             kind: OperationKind::from_operation(&operation),
             is_poll: matches!(operation, Operation::Changes(_)),
             access: top::KeyAccess::from_operation(&operation),
-            submission: submit(handle, operation, Deadline::after(started_at, timeout)),
+            submission: submit(handle, operation, origin, started_at, timeout),
         }
     }
 
@@ -115,7 +121,9 @@ impl Future for ResponseFuture<'_> {
 fn submit(
     handle: &NodeHandle,
     operation: Operation,
-    deadline: Deadline,
+    origin: Origin,
+    now: Instant,
+    timeout: Duration,
 ) -> Result<Submission<'_>, RequestError> {
     let shared = &handle.shared;
     let Some(guard) = shared.in_flight.enter().filter(|_| !shared.me.failure.has_failed()) else {
@@ -134,5 +142,9 @@ fn submit(
     let Some(mailbox) = shared.shards.mailboxes().get(usize::from(shard)) else {
         return Err(RequestError::NotMember);
     };
-    Ok(Submission { call: mailbox.calls.submit(operation, deadline)?, shard, _guard: guard })
+    Ok(Submission {
+        call: mailbox.calls.submit(operation, origin, now, timeout)?,
+        shard,
+        _guard: guard,
+    })
 }

@@ -3,6 +3,7 @@
 //! remaining chunks. Between chunks, the thread serves its other connections.
 //!
 //! Invariant: a frame is either refused immediately, with no part of it sent, or queued on a live connection.
+//! A full queue still takes responses, since their senders can't do without them.
 //! If the connection breaks, queued frames may or may not have arrived, and are never resent.
 
 use std::io;
@@ -26,6 +27,10 @@ use crate::me::Me;
 /// count, so that a message of any size can be sent.
 const QUEUE_LIMIT: usize = 64 * 1024 * 1024;
 
+/// How far responses may exceed the limit. Reads are deferred at the limit, so a queue grows this far only if
+/// the peer has stopped reading. The connection is then closed.
+const MAX_EXCESS_BYTES: usize = 256 * 1024 * 1024;
+
 /// The queue limit for pub/sub, whose messages are copied for every peer.
 const PUBSUB_QUEUE_LIMIT: usize = 16 * 1024 * 1024;
 
@@ -43,12 +48,21 @@ pub(crate) enum SendError {
     TooLong,
 }
 
+/// What a full queue does with a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WhenFull {
+    Refuse,
+    Accept,
+}
+
 /// One shard's send queue for one peer, shared by the sender and the task that maintains the connection.
 #[derive(Debug)]
 pub(crate) struct Outbound {
     connection: Mutex<Option<Connection>>,
     /// Notified when a flush leaves data unwritten.
     write_pending: Notify,
+    /// Notified when the connection is given up, which must also end a wait for the socket.
+    broke: Notify,
     /// This queue's share of [`QUEUE_LIMIT`].
     limit: usize,
     /// Disables chunking, so that no message is overtaken.
@@ -72,12 +86,19 @@ impl Outbound {
     pub(super) fn new(me: &Me, lane: Lane) -> Self {
         let keeps_order = lane == Lane::Bulk;
         let limit = if keeps_order { PUBSUB_QUEUE_LIMIT } else { me.per_shard_limit(QUEUE_LIMIT) };
-        Self { connection: Mutex::default(), write_pending: Notify::new(), limit, keeps_order }
+        Self {
+            connection: Mutex::default(),
+            write_pending: Notify::new(),
+            broke: Notify::new(),
+            limit,
+            keeps_order,
+        }
     }
 
     /// Queues a message by calling `push`, and returns the number of bytes added.
     pub(crate) fn push(
         &self,
+        when_full: WhenFull,
         push: impl FnOnce(&mut FrameQueue, &mut ShardEncoder) -> Result<(), FrameError>,
     ) -> Result<usize, SendError> {
         let mut connection = self.connection.lock();
@@ -86,8 +107,15 @@ impl Outbound {
             return Err(SendError::NotConnected);
         };
         let old_len = connection.queue.len();
-        if old_len + connection.sealed.len() >= self.limit {
-            return Err(SendError::Full);
+        if let Some(excess) = connection.queued_bytes().checked_sub(self.limit) {
+            if when_full == WhenFull::Refuse {
+                return Err(SendError::Full);
+            }
+            if excess > MAX_EXCESS_BYTES {
+                connection.broken = Some(io::Error::other("the peer has stopped reading"));
+                self.broke.notify_one();
+                return Err(SendError::Full);
+            }
         }
         push(&mut connection.queue, &mut connection.encoder).map_err(|_| SendError::TooLong)?;
         Ok(connection.queue.len() - old_len)
@@ -129,6 +157,13 @@ impl Outbound {
         self.connection.lock().take();
     }
 
+    pub(super) fn is_full(&self) -> bool {
+        self.connection
+            .lock()
+            .as_ref()
+            .is_some_and(|connection| connection.queued_bytes() >= self.limit)
+    }
+
     pub(super) fn is_connected(&self) -> bool {
         self.connection.lock().is_some()
     }
@@ -138,8 +173,10 @@ impl Outbound {
         loop {
             self.write_pending.notified().await;
             while self.has_more() {
-                if let Err(error) = stream.writable().await {
-                    return error;
+                tokio::select! {
+                    biased;
+                    writable = stream.writable() => if let Err(error) = writable { return error },
+                    () = self.broke.notified() => {}
                 }
                 self.write();
                 yield_now().await;
@@ -169,6 +206,10 @@ impl Outbound {
 }
 
 impl Connection {
+    fn queued_bytes(&self) -> usize {
+        self.queue.len() + self.sealed.len()
+    }
+
     /// Whether the connection is usable and has unsent data.
     fn has_more(&self) -> bool {
         self.broken.is_none() && !(self.sealed.is_empty() && self.queue.is_empty())

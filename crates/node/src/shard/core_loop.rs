@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use stator_core::admission::MIN_LARGE_BYTES;
 use stator_core::protocol::effect::{Effect, Effects, Input, Scan, Ticket, Timer};
 use stator_core::protocol::message::ShardMessage;
 use stator_core::protocol::query::{Query, QueryId, QueryResponse};
@@ -21,6 +22,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::alarm::Alarm;
+use super::deferred::{DeferredReads, is_deferrable};
 use super::headroom::HeadroomGauge;
 use super::reader::{Reader, Readers};
 use super::thread::Setup;
@@ -31,14 +33,18 @@ use crate::disk::DiskGauge;
 use crate::inbox::Inbox;
 use crate::links::{LinkEvent, Links, SendError};
 use crate::mail::{ShardEvent, ShardReceiver};
+use crate::service::ServiceMonitor;
 use crate::store_writer::Job;
 use crate::trace::ShardTracer;
 use stator_core::identity::NodeId;
 
 /// The number of queued inputs at which reading from peers stops.
 const INBOX_CAPACITY: usize = 4096;
-/// The maximum number of inputs taken from each source per iteration, so that no source starves another.
-const MAX_INPUTS_PER_SOURCE: usize = 1024;
+/// The maximum number of events from other threads per iteration, so that they starve no other source.
+const MAX_EVENTS: usize = 1024;
+/// The maximum number of client requests that an iteration starts. Few, so that peers' messages come first, and
+/// excess requests wait in the admission queue rather than unseen in their sockets.
+const MAX_CALLS: usize = 64;
 /// An iteration stops taking calls after running this long. Otherwise a thousand reads could load their
 /// values before the first response is sent.
 const MAX_ITERATION_TIME: Duration = Duration::from_millis(5);
@@ -46,6 +52,8 @@ const MAX_ITERATION_TIME: Duration = Duration::from_millis(5);
 const CALL_BATCH_SIZE: usize = 8;
 /// The number of unsynced bytes, across all shards, at which reading from peers stops.
 const UNSYNCED_LIMIT: usize = 128 * 1024 * 1024;
+/// How often a shard with deferred reads checks whether its queues have room again.
+const DEFERRED_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long a stopping shard waits for forwarded puts to finish.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a stopping shard checks whether peers have closed their connections.
@@ -63,6 +71,8 @@ pub(super) struct CoreLoop {
     spare_queue: VecDeque<Input>,
     links: Links,
     readers: Readers,
+    deferred: DeferredReads,
+    service: ServiceMonitor,
     timers: Timers,
     alarm: Alarm,
     unsynced: UnsyncedWrites,
@@ -118,6 +128,8 @@ impl CoreLoop {
             inbox,
             spare_queue: VecDeque::new(),
             readers: Readers::default(),
+            deferred: DeferredReads::default(),
+            service: ServiceMonitor::default(),
             timers: Timers::default(),
             alarm: Alarm::new(),
             unsynced: UnsyncedWrites::default(),
@@ -201,16 +213,20 @@ impl CoreLoop {
     }
 
     fn is_idle(&self) -> bool {
-        self.inbox.is_empty() && self.receiver.events.is_empty() && self.receiver.calls.is_empty()
+        self.inbox.is_empty() && self.receiver.events.is_empty() && !self.receiver.calls.is_ready()
     }
 
     /// Waits until an input or timer is ready. A received event is queued for the next iteration.
     async fn wait(&mut self) {
         let next = self.timers.wake_at(|timer| self.core.needs_timer(timer));
-        let next = next.map(|at| self.setup.me.clock.wake_at(at));
+        let clock = &self.setup.me.clock;
+        let poll_at =
+            (!self.deferred.is_empty()).then(|| clock.instant().after(DEFERRED_POLL_INTERVAL));
+        let next = next.into_iter().chain(self.receiver.calls.wake_at()).chain(poll_at).min();
+        let next = next.map(|at| clock.wake_at(at));
         tokio::select! {
             biased;
-            () = poll_fn(|context| self.receiver.calls.poll_queued(context)) => {}
+            () = poll_fn(|context| self.receiver.calls.poll_ready(context)) => {}
             () = self.inbox.wait_for_input() => {}
             Some(event) = self.receiver.events.recv() => self.on_event(event),
             () = self.alarm.wait_until(next) => {}
@@ -223,7 +239,7 @@ impl CoreLoop {
     }
 
     fn process_inputs(&mut self) {
-        for _ in 0..self.receiver.events.len().min(MAX_INPUTS_PER_SOURCE) {
+        for _ in 0..self.receiver.events.len().min(MAX_EVENTS) {
             let Ok(event) = self.receiver.events.try_recv() else { break };
             self.on_event(event);
         }
@@ -234,9 +250,13 @@ impl CoreLoop {
             effects: std::mem::take(&mut self.effects),
         };
         self.step_pending(iteration);
+        if !self.deferred.is_empty() {
+            self.step_deferred(iteration);
+        }
         let mut inputs = self.inbox.replace(std::mem::take(&mut self.spare_queue));
         while let Some(input) = inputs.pop_front() {
-            self.step(iteration, input);
+            self.step_or_defer(iteration, input);
+            self.step_pending(iteration);
         }
         self.spare_queue = inputs;
         self.step_requests(iteration);
@@ -245,13 +265,42 @@ impl CoreLoop {
         self.flush();
     }
 
+    #[inline]
+    fn step_or_defer(&mut self, iteration: &mut Iteration, input: Input) {
+        match input {
+            Input::Peer { from, message }
+                if is_deferrable(&message)
+                    && (self.deferred.contains(from) || self.links.is_full(from)) =>
+            {
+                if !self.deferred.push(iteration.now.instant, from, message) {
+                    self.setup.counters.record_send_failure();
+                }
+            }
+            input => self.step_one(iteration, input),
+        }
+    }
+
+    #[cold]
+    fn step_deferred(&mut self, iteration: &mut Iteration) {
+        while let Some((from, message)) =
+            self.deferred.pop(iteration.now.instant, |peer| !self.links.is_full(peer))
+        {
+            self.step(iteration, Input::Peer { from, message });
+        }
+    }
+
     fn step_requests(&mut self, iteration: &mut Iteration) {
         let mut batch = std::mem::take(&mut self.requests);
-        for _ in 0..MAX_INPUTS_PER_SOURCE / CALL_BATCH_SIZE {
-            let has_more =
-                self.receiver.calls.take(CALL_BATCH_SIZE, iteration.now.instant, &mut batch);
+        for _ in 0..MAX_CALLS / CALL_BATCH_SIZE {
+            let (now, in_progress) = (iteration.now.instant, self.core.request_count());
+            let has_more = self.receiver.calls.take(CALL_BATCH_SIZE, now, in_progress, &mut batch);
             for request in batch.drain(..) {
+                let (id, loaded_before) = (request.id, self.core.loaded_bytes());
                 self.step(iteration, Input::Client(request));
+                let loaded = self.core.loaded_bytes().wrapping_sub(loaded_before);
+                if loaded >= MIN_LARGE_BYTES {
+                    self.receiver.calls.record_read(id, loaded);
+                }
             }
             if !has_more
                 || self.setup.me.clock.instant().since(iteration.now.instant) > MAX_ITERATION_TIME
@@ -267,6 +316,7 @@ impl CoreLoop {
             if timer == Timer::Tick {
                 self.check_disk(iteration);
                 self.measure_headroom(iteration);
+                self.service.on_tick(iteration.now.instant, &self.core, &self.receiver.service);
             }
             self.step(iteration, Input::Timer(timer));
         }
@@ -301,7 +351,7 @@ impl CoreLoop {
 
     fn step_pending(&mut self, iteration: &mut Iteration) {
         while let Some(input) = self.pending.pop_front() {
-            self.step_one(iteration, input);
+            self.step_or_defer(iteration, input);
         }
     }
 
@@ -342,7 +392,8 @@ impl CoreLoop {
         }
         if may_become_ready && self.core.is_ready() {
             self.has_served = true;
-            self.receiver.has_served.store(true, Ordering::Release);
+            self.service.check(iteration.now.instant, &self.core, &self.receiver.service);
+            self.receiver.service.has_served.store(true, Ordering::Release);
         }
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use stator_core::admission::{Class, Origin, UserId};
 use stator_core::bucket::MutableProperties;
 use stator_core::identity::ActorId;
 use stator_core::membership::admin::AdminRequest;
@@ -141,7 +142,8 @@ async fn write_to_hung_shard_is_indeterminate() {
         })),
         Operation::Delete { key: key("cart"), quorum: QuorumOptions::default() },
     ] {
-        let reply = handle.request(operation.clone(), Duration::from_millis(1)).await;
+        let origin = Origin { user: UserId::default(), class: Class::Continuation };
+        let reply = handle.request_from(origin, operation.clone(), Duration::from_millis(1)).await;
         let outcome = reply.expect_err("the shard hangs").outcome();
         assert_eq!(outcome, Outcome::Indeterminate, "{operation:?}");
     }

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use stator_core::access::{Access, Denied, Permission};
+use stator_core::access::{Access, Denied, Permission, Scope};
+use stator_core::admission::{Class, Origin, UserId};
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminError, AdminRequest, AdminResponse, AdminResult};
 use stator_core::object::context::{ContextError, SealedContext};
@@ -16,9 +17,10 @@ use stator_core::protocol::query::{Query, QueryResponse, QueryResponses};
 use stator_core::protocol::request::{NewValue, Operation, Response};
 use stator_core::ring::view::View;
 use stator_core::strong::{Change, Condition, Work};
-use stator_db::KeyLock;
-use stator_node::{NodeStats, Readiness, TopKeys};
+use stator_db::{KeyLock, KeyScan};
+use stator_node::{NodeStats, Readiness, ServiceLevel, TopKeys};
 use tokio::runtime::Handle;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     AccessControl, BackupStep, Caller, Credentials, InvalidCredentials, Requirement, Resource,
@@ -90,6 +92,15 @@ impl GuardedBackend {
 
     pub(crate) fn set_caller(&self, caller: Caller) {
         self.caller.store(Arc::new(caller));
+    }
+
+    /// Identifies the client's user for fair shares. Operators have a share of their own.
+    #[inline]
+    pub(crate) fn user_id(&self) -> UserId {
+        if !self.is_enforced() {
+            return UserId::default();
+        }
+        UserId(xxh3_64(self.caller.load().name().as_bytes()) | 1)
     }
 
     /// Signs the client in.
@@ -213,6 +224,23 @@ impl GuardedBackend {
         self.allows(permissions, key.as_ref().map_or(Resource::AllKeys(bucket), Resource::Key))
     }
 
+    /// Limits a scan to the prefixes that the client may list, so that it doesn't pay for other users' keys.
+    pub(crate) fn restrict_scan(&self, scan: &mut KeyScan, bucket: &BucketName) {
+        let (Some(access), caller) = (self.enforced_access(), self.caller.load()) else { return };
+        let Some(user) = caller.user().and_then(|name| access.user(name)) else { return };
+        let prefixes = user.active_grants().filter_map(|grant| match &grant.scope {
+            Scope::Keys { bucket: granted, prefix } if granted == bucket => Some(prefix.clone()),
+            _ => None,
+        });
+        let prefixes: Vec<Bytes> = prefixes
+            .filter(|prefix| self.allows_prefix(&[Permission::List], bucket, prefix))
+            .collect();
+        // Without any, the scan's first page reports the missing permission.
+        if !prefixes.is_empty() && !self.can_list_all(bucket) {
+            scan.restrict_to(prefixes);
+        }
+    }
+
     pub(super) fn authorize_operation(&self, operation: &Operation) -> Result<(), Denied> {
         if !self.is_enforced() {
             return Ok(());
@@ -232,24 +260,30 @@ impl GuardedBackend {
     }
 
     /// Executes an operation that [`Self::authorize_operation`] has allowed.
-    pub(super) fn execute(&self, operation: Operation, timeout: Duration) -> OperationFuture<'_> {
+    pub(super) fn execute(
+        &self,
+        class: Class,
+        operation: Operation,
+        timeout: Duration,
+    ) -> OperationFuture<'_> {
+        let origin = Origin { user: self.user_id(), class };
         if let Some(audit) = self.control.audit() {
             audit.log_operation(&self.caller.load(), self.client_ip, &operation);
         }
         let listed_bucket = match &operation {
             Operation::List(request) if request.members.is_none() => &request.bucket,
             Operation::Keys(request) => &request.bucket,
-            _ => return self.node.request(operation, timeout),
+            _ => return self.node.request_from(origin, operation, timeout),
         };
         let Some(access) = self.enforced_access() else {
-            return self.node.request(operation, timeout);
+            return self.node.request_from(origin, operation, timeout);
         };
         let caller = self.caller();
         if caller.authorize(&access, Permission::List, Resource::AllKeys(listed_bucket)).is_ok() {
-            return self.node.request(operation, timeout);
+            return self.node.request_from(origin, operation, timeout);
         }
         OperationFuture::Right(Box::pin(async move {
-            let mut response = self.node.request(operation, timeout).await?;
+            let mut response = self.node.request_from(origin, operation, timeout).await?;
             let entries = match &mut response {
                 Response::List(page) => &mut page.entries,
                 Response::Keys(page) => &mut page.entries,
@@ -352,7 +386,7 @@ fn prefix_key(bucket: &BucketName, prefix: &Bytes) -> Option<ObjectKey> {
 impl Backend for GuardedBackend {
     fn request(&self, operation: Operation, timeout: Duration) -> OperationFuture<'_> {
         match self.authorize_operation(&operation) {
-            Ok(()) => self.execute(operation, timeout),
+            Ok(()) => self.execute(Class::Continuation, operation, timeout),
             Err(denied) => {
                 OperationFuture::Right(Box::pin(async move { Err(Box::new(denied).into()) }))
             }
@@ -460,6 +494,10 @@ impl Backend for GuardedBackend {
 
     fn readiness(&self) -> Readiness {
         self.node.readiness()
+    }
+
+    fn service_level(&self) -> ServiceLevel {
+        self.node.service_level()
     }
 
     fn me(&self) -> NodeId {

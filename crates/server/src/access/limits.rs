@@ -2,19 +2,22 @@
 //! matter how many operations it takes internally.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use stator_core::access::{Denied, Limits, UserName};
+use stator_core::admission::Class;
 use stator_core::object::BucketName;
-use stator_core::protocol::request::{ClientResult, NewValue, Operation, Response, StrongOutcome};
+use stator_core::protocol::request::{
+    ClientResult, NewValue, Operation, RequestError, Response, StrongOutcome,
+};
 use stator_core::strong::{Change, Condition, Work};
 
 use super::GuardedBackend;
 use super::guarded::has_any_permission;
-use super::rate_limit::Demand;
+use super::rate_limit::{Demand, Priority};
 use crate::freeze::Arrival;
 use crate::memory::Memory;
 
@@ -25,8 +28,11 @@ pub(crate) type RequestCounts = BTreeMap<BucketName, u32>;
 pub(crate) struct Admission {
     client: Arc<GuardedBackend>,
     arrival: Arrival,
-    /// The user's share of request memory.
-    pub(crate) memory: Memory,
+    /// The class of the request's first operation.
+    class: Class,
+    has_started: AtomicBool,
+    /// Set if the first operation was shed. The others are then refused too, so that the request has no effect.
+    is_shed: AtomicBool,
     /// Whether the request was already counted as part of its batch.
     is_counted: bool,
     /// The rate limit decision, made by [`Self::admit`] or else at the first operation.
@@ -38,12 +44,13 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    pub(crate) fn new(client: &Arc<GuardedBackend>, memory: &Memory, arrival: Arrival) -> Self {
-        let (client, memory) = (Arc::clone(client), client.memory_share(memory));
+    pub(crate) fn new(client: &Arc<GuardedBackend>, class: Class, arrival: Arrival) -> Self {
         Self {
-            client,
+            client: Arc::clone(client),
             arrival,
-            memory,
+            class,
+            has_started: AtomicBool::new(false),
+            is_shed: AtomicBool::new(false),
             is_counted: false,
             rate_decision: OnceLock::new(),
             quota_decisions: Mutex::default(),
@@ -52,12 +59,8 @@ impl Admission {
     }
 
     /// Like [`Self::new`], for a request that was already counted as part of its batch.
-    pub(crate) fn in_batch(
-        client: &Arc<GuardedBackend>,
-        memory: &Memory,
-        arrival: Arrival,
-    ) -> Self {
-        Self { is_counted: true, ..Self::new(client, memory, arrival) }
+    pub(crate) fn in_batch(client: &Arc<GuardedBackend>, class: Class, arrival: Arrival) -> Self {
+        Self { is_counted: true, ..Self::new(client, class, arrival) }
     }
 
     pub(crate) fn client(&self) -> &Arc<GuardedBackend> {
@@ -77,23 +80,29 @@ impl Admission {
         if self.client.node.is_restricted() {
             Box::pin(self.check(&operation)).await.map_err(Box::new)?;
         }
-        let throttle = self.memory.throttle();
-        let _permit = match throttle.cost(&operation) {
-            0 => None,
-            cost => Box::pin(throttle.acquire(cost)).await?,
-        };
         if operation.is_write() {
             self.arrival.check(timeout)?;
         }
-        let reply = self.client.execute(operation, timeout).await;
-        if let Ok(response) = &reply {
-            self.record(response);
+        let is_first = !self.has_started.swap(true, Ordering::Relaxed);
+        let class = if is_first || self.class == Class::Pipelined {
+            self.class
+        } else if self.is_shed.load(Ordering::Relaxed) {
+            return Err(RequestError::Overloaded);
+        } else {
+            Class::Continuation
+        };
+        let reply = self.client.execute(class, operation, timeout).await;
+        match &reply {
+            Ok(response) => self.record(response),
+            Err(RequestError::Overloaded) if is_first => {
+                self.is_shed.store(true, Ordering::Relaxed);
+            }
+            Err(_) => {}
         }
         reply
     }
 
     fn record(&self, response: &Response) {
-        self.memory.throttle().record(response);
         if let Response::Strong(response) = response
             && let StrongOutcome::State(state) = &response.outcome
         {
@@ -182,6 +191,19 @@ impl GuardedBackend {
         &self,
         counts: impl FnOnce() -> RequestCounts,
     ) -> Result<(), Denied> {
+        self.charge(Priority::Foreground, counts)
+    }
+
+    /// Charges one request of a bulk job, unless that would leave too little of a rate limit to other requests.
+    pub(crate) fn charge_bulk_request(&self, bucket: &BucketName) -> Result<(), Denied> {
+        self.charge(Priority::Bulk, || [(bucket.clone(), 1)].into())
+    }
+
+    fn charge(
+        &self,
+        priority: Priority,
+        counts: impl FnOnce() -> RequestCounts,
+    ) -> Result<(), Denied> {
         if !self.node.is_restricted() {
             return Ok(());
         }
@@ -205,7 +227,7 @@ impl GuardedBackend {
         self.control
             .0
             .rate_limiter
-            .admit(demands, Instant::now())
+            .admit(demands, priority, Instant::now())
             .map_err(|denied| self.audit_limit(denied))
     }
 

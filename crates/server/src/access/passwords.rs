@@ -3,7 +3,8 @@
 //! Hashes are computed on blocking threads, a few at a time, so that shards never stall. A correct password
 //! is cached under a digest keyed with a per-process secret, so checking it again is free. A wrong password
 //! is rejected after a delay, which also blocks the next attempt for the same user and address. Guessing thus
-//! costs the attacker's time, not the node's.
+//! costs the attacker's time, not the node's. A password that is known to be wrong is no guess, so it blocks
+//! nobody, or clients with an outdated one would lock out those with the new one.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -13,8 +14,9 @@ use std::time::Duration;
 use argon2::{Algorithm, Argon2, Params, Version};
 use parking_lot::Mutex;
 use stator_core::access::{PasswordHash, Secret, SecretId, User, UserName};
-use tokio::sync::{Mutex as AsyncMutex, Semaphore};
-use tokio::time::{Instant, sleep_until};
+use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, Semaphore};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::constant_time_eq;
 
@@ -30,7 +32,7 @@ pub(super) struct Passwords {
     key: [u8; 32],
     hash_permits: Arc<Semaphore>,
     /// Cached results, by the keyed digest of user name and password.
-    cache: Mutex<HashMap<[u8; 32], CacheEntry>>,
+    cache: Arc<Mutex<HashMap<[u8; 32], CacheEntry>>>,
     /// Attempts in progress, by address and user.
     attempts: Mutex<HashMap<(Option<IpAddr>, String), AttemptLock>>,
 }
@@ -91,7 +93,7 @@ impl Passwords {
         Self {
             key: crate::access::random(),
             hash_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_HASHES)),
-            cache: Mutex::default(),
+            cache: Arc::default(),
             attempts: Mutex::default(),
         }
     }
@@ -116,47 +118,64 @@ impl Passwords {
             .collect();
         let ids: Vec<SecretId> = hashes.iter().map(|(id, _)| *id).collect();
         let digest = self.digest(name, password);
-        if let Some(CacheEntry::Valid(id)) =
-            self.cache_get(&digest).filter(|entry| entry.applies_to(&ids))
-        {
+        let cached =
+            || self.cache.lock().get(&digest).filter(|entry| entry.applies_to(&ids)).cloned();
+        let mut entry = cached();
+        if entry.is_none() {
+            let turn = self.attempt_lock(client_ip, name).lock_owned().await;
+            entry = cached();
+            if entry.is_none() {
+                return self.verify(turn, digest, hashes, password).await;
+            }
+        }
+        if let Some(CacheEntry::Valid(id)) = entry {
             return Some(id);
         }
-        let lock = self.attempt_lock(client_ip, name);
-        let _guard = lock.lock().await;
-        let start = Instant::now();
-        let secret_id = match self.cache_get(&digest).filter(|entry| entry.applies_to(&ids)) {
-            Some(CacheEntry::Valid(id)) => Some(id),
-            Some(CacheEntry::InvalidFor(_)) => None,
-            None if hashes.is_empty() => None,
-            None => {
-                let secret_id = self.verify(hashes, password).await;
-                self.cache_insert(
-                    digest,
-                    secret_id.map_or(CacheEntry::InvalidFor(ids), CacheEntry::Valid),
-                );
-                secret_id
-            }
-        };
-        if secret_id.is_none() {
-            sleep_until(start + FAILURE_DELAY).await;
-        }
-        self.prune_locks();
-        secret_id
+        sleep(FAILURE_DELAY).await;
+        None
     }
 
+    /// Hashes a new password. Once begun, the attempt keeps its `turn` even if the client leaves, so that
+    /// disconnecting doesn't speed up guessing.
     async fn verify(
         &self,
+        turn: OwnedMutexGuard<()>,
+        digest: [u8; 32],
         hashes: Vec<(SecretId, PasswordHash)>,
         password: &[u8],
     ) -> Option<SecretId> {
-        let password = password.to_vec();
-        // `acquire` fails only if the semaphore is closed, and this one never is.
-        let permit = Arc::clone(&self.hash_permits).acquire_owned().await.ok();
-        let task = tokio::task::spawn_blocking(move || {
-            let _permit = permit;
-            find_match(&hashes, &password)
+        let (password, cache, started_at) =
+            (password.to_vec(), Arc::clone(&self.cache), Instant::now());
+        let ids = hashes.iter().map(|(id, _)| *id).collect();
+        let permit = match hashes[..] {
+            [] => None,
+            // `acquire` fails only if the semaphore is closed, and this one never is.
+            _ => Arc::clone(&self.hash_permits).acquire_owned().await.ok(),
+        };
+        let attempt = tokio::spawn(async move {
+            let secret_id = match permit {
+                Some(_permit) => {
+                    spawn_blocking(move || find_match(&hashes, &password)).await.ok()?
+                }
+                None => None,
+            };
+            {
+                let mut cache = cache.lock();
+                if cache.len() >= CACHE_CAPACITY {
+                    cache.clear();
+                }
+                cache.insert(
+                    digest,
+                    secret_id.map_or(CacheEntry::InvalidFor(ids), CacheEntry::Valid),
+                );
+            }
+            if secret_id.is_none() {
+                sleep_until(started_at + FAILURE_DELAY).await;
+            }
+            drop(turn);
+            secret_id
         });
-        task.await.ok().flatten()
+        attempt.await.ok().flatten()
     }
 
     fn digest(&self, name: &str, password: &[u8]) -> [u8; 32] {
@@ -165,27 +184,12 @@ impl Passwords {
         hasher.finalize().into()
     }
 
-    fn cache_get(&self, digest: &[u8; 32]) -> Option<CacheEntry> {
-        self.cache.lock().get(digest).cloned()
-    }
-
-    fn cache_insert(&self, digest: [u8; 32], entry: CacheEntry) {
-        let mut cache = self.cache.lock();
-        if cache.len() >= CACHE_CAPACITY {
-            cache.clear();
-        }
-        cache.insert(digest, entry);
-    }
-
     fn attempt_lock(&self, client_ip: Option<IpAddr>, name: &str) -> AttemptLock {
         let mut attempts = self.attempts.lock();
+        if attempts.len() == attempts.capacity() {
+            attempts.retain(|_, lock| Arc::strong_count(lock) > 1);
+        }
         Arc::clone(attempts.entry((client_ip, name.to_owned())).or_default())
-    }
-
-    /// Removes the locks that are no longer in use. The caller still holds its own.
-    fn prune_locks(&self) {
-        let mut attempts = self.attempts.lock();
-        attempts.retain(|_, lock| Arc::strong_count(lock) > 1);
     }
 }
 

@@ -39,11 +39,23 @@ pub(super) struct Demand {
     pub(super) count: u32,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Priority {
+    Foreground,
+    /// Leaves half of the tokens, so that a job that polls for them can't starve an application.
+    Bulk,
+}
+
 impl RequestRateLimiter {
     /// Admits all demands or none. A batch that exceeds its limit is admitted once the token bucket is full,
     /// and later requests pay for the excess: at 200 per second, a batch of 300 blocks further requests for
     /// half a second.
-    pub(super) fn admit(&self, demands: Vec<Demand>, now: Instant) -> Result<(), Denied> {
+    pub(super) fn admit(
+        &self,
+        demands: Vec<Demand>,
+        priority: Priority,
+        now: Instant,
+    ) -> Result<(), Denied> {
         let mut buckets = self.0.lock();
         if buckets.len() > EVICTION_THRESHOLD && buckets.len() == buckets.capacity() {
             buckets.retain(|_, bucket| bucket.refill(now).tokens < bucket.limit);
@@ -55,7 +67,8 @@ impl RequestRateLimiter {
             let bucket = buckets
                 .get(&subject)
                 .map_or(full, |bucket| TokenBucket { limit, ..bucket.refill(now) }.refill(now));
-            let deficit = count.min(limit).max(1.0) - bucket.tokens;
+            let reserve = if priority == Priority::Bulk { limit / 2.0 } else { 0.0 };
+            let deficit = (count + reserve).min(limit).max(1.0) - bucket.tokens;
             if deficit > 0.0 {
                 let retry_after_secs = (deficit / limit.max(1.0)).ceil() as u32;
                 return Err(Denied::RateLimited { subject, max: max_rate, retry_after_secs });
@@ -79,7 +92,7 @@ mod tests {
 
     impl RequestRateLimiter {
         fn allows(&self, subject: &str, limit: u32, now: Instant) -> bool {
-            self.admit(vec![demand(subject, limit, 1)], now).is_ok()
+            self.admit(vec![demand(subject, limit, 1)], Priority::Foreground, now).is_ok()
         }
     }
 
@@ -87,11 +100,18 @@ mod tests {
     fn oversized_batch_delays_later_requests() {
         let (limiter, start) = (RequestRateLimiter::default(), Instant::now());
         let at = |millis| start + Duration::from_millis(millis);
-        assert_eq!(limiter.admit(vec![demand("ann", 200, 700)], at(0)), Ok(()));
+        assert_eq!(
+            limiter.admit(vec![demand("ann", 200, 700)], Priority::Foreground, at(0)),
+            Ok(())
+        );
         let expected =
             Denied::RateLimited { subject: "ann".to_owned(), max: 200, retry_after_secs: 3 };
         assert_eq!(
-            limiter.admit(vec![demand("carts", 1, 1), demand("ann", 200, 1)], at(0)),
+            limiter.admit(
+                vec![demand("carts", 1, 1), demand("ann", 200, 1)],
+                Priority::Foreground,
+                at(0)
+            ),
             Err(expected)
         );
         assert!(limiter.allows("carts", 1, at(0)), "a refused request uses no tokens");
@@ -99,9 +119,23 @@ mod tests {
     }
 
     #[test]
+    fn bulk_job_leaves_half_of_tokens() {
+        let (limiter, now) = (RequestRateLimiter::default(), Instant::now());
+        let count = |priority| {
+            (0..100)
+                .filter(|_| limiter.admit(vec![demand("carts", 50, 1)], priority, now).is_ok())
+                .count()
+        };
+        assert_eq!([count(Priority::Bulk), count(Priority::Foreground)], [25, 25]);
+    }
+
+    #[test]
     fn lowering_limit_does_not_revive_old_debt() {
         let (limiter, start) = (RequestRateLimiter::default(), Instant::now());
-        assert_eq!(limiter.admit(vec![demand("ann", 50, 400)], start), Ok(()));
+        assert_eq!(
+            limiter.admit(vec![demand("ann", 50, 400)], Priority::Foreground, start),
+            Ok(())
+        );
         assert!(limiter.allows("ann", 5, start + Duration::from_secs(8)));
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use stator_core::access::Denied;
+use stator_core::admission::{Class, Origin, UserId};
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminRequest, AdminResult};
 use stator_core::object::context::{ContextError, SealedContext};
@@ -13,14 +14,24 @@ use stator_core::protocol::query::{Query, QueryResponses};
 use stator_core::protocol::request::Operation;
 use stator_core::ring::view::View;
 use stator_db::KeyLock;
-use stator_node::{NodeHandle, NodeStats, PubSub, Readiness, Subscribers, TopKeys};
+use stator_node::{NodeHandle, NodeStats, PubSub, Readiness, ServiceLevel, Subscribers, TopKeys};
 use tokio::runtime::Handle;
 
 use super::{Backend, BackendFuture, OperationFuture};
 
 impl Backend for NodeHandle {
     fn request(&self, operation: Operation, timeout: Duration) -> OperationFuture<'_> {
-        OperationFuture::Left(NodeHandle::request(self, operation, timeout))
+        let origin = Origin { user: UserId::default(), class: Class::Continuation };
+        Backend::request_from(self, origin, operation, timeout)
+    }
+
+    fn request_from(
+        &self,
+        origin: Origin,
+        operation: Operation,
+        timeout: Duration,
+    ) -> OperationFuture<'_> {
+        OperationFuture::Left(NodeHandle::request_from(self, origin, operation, timeout))
     }
 
     fn lock(&self, key: ObjectKey) -> BackendFuture<'_, KeyLock> {
@@ -78,6 +89,10 @@ impl Backend for NodeHandle {
 
     fn readiness(&self) -> Readiness {
         NodeHandle::readiness(self)
+    }
+
+    fn service_level(&self) -> ServiceLevel {
+        NodeHandle::service_level(self)
     }
 
     fn me(&self) -> NodeId {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use stator_client::StalenessDocument;
 use stator_core::access::Permission;
+use stator_core::admission::Class;
 use stator_core::object::{BucketName, ObjectKey};
 use stator_db::{Db, RequestBudget};
 use tokio::runtime::Handle;
@@ -127,14 +128,15 @@ impl ApiState {
             LocalNode::Request(admission) => Arc::clone(admission),
             LocalNode::Internal(_) => {
                 let arrival = arrival.unwrap_or_else(|| self.config.freezes.arrival_now());
-                Arc::new(Admission::new(&self.client, &self.config.memory, arrival))
+                Arc::new(Admission::new(&self.client, Class::Capped, arrival))
             }
         };
-        let workspace = Workspace::new(admission.memory.clone(), Placement::default(), is_next);
+        let memory = self.client.memory_share(&self.config.memory);
+        let workspace = Workspace::new(memory.clone(), Placement::default(), is_next);
         let request = request(Arc::new(Self {
             backend: Arc::clone(&self.backend),
             client: Arc::clone(&self.client),
-            memory: admission.memory.clone(),
+            memory,
             node: LocalNode::Request(admission),
             budget: workspace.budget(),
             common: Arc::clone(&self.common),

@@ -1,8 +1,8 @@
 //! TCP connections: the connection limit, header timeouts, HTTP version detection and shutdown.
 //!
 //! A slow client affects only its own connection. Request heads and bodies ([`crate::http::body`]) have size
-//! and time limits. A client that stops reading its response is disconnected ([`outbound`]). Clients beyond
-//! the connection limit are refused.
+//! and time limits. A client that stops reading its response is disconnected ([`outbound`]). Beyond
+//! the connection limit, only probes and operators are served.
 
 mod outbound;
 mod preamble;
@@ -15,28 +15,28 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use axum::Router;
 use futures_util::future::BoxFuture;
 use hyper::server::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::graceful::GracefulConnection;
-use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use self::outbound::ResponseTracker;
 use self::preamble::{Preamble, PreambleError, Version};
 use self::prefixed::Prefixed;
-use self::service::ConnectionService;
+use self::service::{ConnectionService, ConnectionState};
+use crate::access::ConnectionSlot;
 use crate::backend::Backend;
 use crate::freeze::TrackedSocket;
 use crate::http::api_state::{ApiState, SharedApi};
+use crate::http::router::{Client, Router};
 use crate::http::sign_in::Peer;
-use crate::http::{HttpConfig, node, router};
+use crate::http::{HttpConfig, node};
 use crate::listener::{self, ConnectionLimits};
 use crate::socket::Socket;
 use crate::tls::AppProtocol;
@@ -50,6 +50,11 @@ const MAX_HEADER_LIST_BYTES: u32 = 128 * 1024;
 
 /// The maximum number of concurrent requests per HTTP/2 connection.
 const MAX_STREAMS: u32 = 128;
+
+/// How long a connection beyond the limit may take to begin its request.
+const SPARE_HEAD_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a connection beyond the limit may stay open.
+const SPARE_LIFETIME: Duration = Duration::from_secs(30);
 
 /// Canned responses for rejected connections.
 const SERVICE_UNAVAILABLE: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\n\
@@ -89,27 +94,39 @@ pub fn serve_with_limits(
         let mut background = JoinSet::new();
         background.spawn(Arc::clone(&server).watch_stalls());
         background.spawn(node::history::run_sampler(Arc::downgrade(&api)));
-        let serve = |stream| Arc::clone(&server).serve(stream, closing.clone());
+        let serve = |stream, slot: ConnectionSlot| {
+            let is_spare = slot.is_spare();
+            let serving = Arc::clone(&server).serve(stream, slot, closing.clone());
+            async move {
+                tokio::select! {
+                    biased;
+                    () = serving => {}
+                    () = async { tokio::time::sleep(SPARE_LIFETIME).await }, if is_spare => {}
+                }
+            }
+        };
         let runtime = || api.backend.runtime();
         let freezes = &api.config.freezes;
-        let connections =
-            listener::accept(&listener, freezes, limits, shutdown, refuse, runtime, serve).await;
+        let connections = listener::accept(
+            &listener,
+            freezes,
+            limits,
+            shutdown,
+            SERVICE_UNAVAILABLE,
+            runtime,
+            serve,
+        )
+        .await;
         drop((listener, closing_tx, api));
         listener::drain(connections, limits).await;
         Ok(())
     })
 }
 
-/// Sends a 503 if that is possible without blocking.
-fn refuse(stream: &TcpStream) {
-    // If the write would block, the client just sees the connection close.
-    let _ = stream.try_write(SERVICE_UNAVAILABLE);
-}
-
 /// State shared by all connections.
 struct Server {
     limits: ConnectionLimits,
-    router: Router,
+    router: Arc<Router>,
     api: SharedApi,
     http1: http1::Builder,
     http2: http2::Builder<TokioExecutor>,
@@ -132,7 +149,7 @@ impl Server {
             .keep_alive_timeout(limits.head_timeout);
         Self {
             limits,
-            router: router::build(api),
+            router: Arc::new(Router::new(api)),
             api: SharedApi::clone(api),
             http1,
             http2,
@@ -167,10 +184,16 @@ impl Server {
         tracker
     }
 
-    async fn serve(self: Arc<Self>, stream: TrackedSocket, mut closing: watch::Receiver<()>) {
+    async fn serve(
+        self: Arc<Self>,
+        stream: TrackedSocket,
+        slot: ConnectionSlot,
+        mut closing: watch::Receiver<()>,
+    ) {
         // A failure only adds latency to small responses.
         let _ = stream.tcp().set_nodelay(true);
-        let head_timeout = self.limits.head_timeout;
+        let head_timeout =
+            if slot.is_spare() { SPARE_HEAD_TIMEOUT } else { self.limits.head_timeout };
         let accepted = self.api.config.tls.accept(stream, AppProtocol::Http, head_timeout);
         let accepted =
             listener::handshake(accepted, head_timeout, closing.clone(), TLS_REQUIRED).await;
@@ -181,7 +204,7 @@ impl Server {
         };
         stream.input().set_consumed(true);
         let preamble = Preamble::read(&mut stream, &self.api.memory);
-        let preamble = tokio::time::timeout(self.limits.head_timeout, preamble);
+        let preamble = tokio::time::timeout(head_timeout, preamble);
         let result = tokio::select! {
             biased;
             result = preamble => result,
@@ -196,16 +219,20 @@ impl Server {
             Ok(Err(PreambleError::NoMemory)) => {
                 return listener::close_with(stream, SERVICE_UNAVAILABLE).await;
             }
+            Err(_) if slot.is_spare() => {
+                return listener::close_with(stream, SERVICE_UNAVAILABLE).await;
+            }
             Ok(Err(PreambleError::Io)) | Err(_) => return,
         };
-        self.serve_connection(preamble, stream, peer, self.new_tracker(closing)).await;
+        self.serve_connection(preamble, stream, Client { peer, slot }, self.new_tracker(closing))
+            .await;
     }
 
     async fn serve_connection(
         &self,
         preamble: Preamble,
         stream: Socket,
-        peer: Peer,
+        client: Client,
         tracker: Arc<ResponseTracker>,
     ) {
         let Preamble { version, buffered, target, reservation: _reservation } = preamble;
@@ -216,15 +243,15 @@ impl Server {
         let mut http1 = self.http1.clone();
         // Disable keep-alive after extracting a long target, because the start of the next request line can't
         // be found without parsing the body.
-        http1.keep_alive(target.is_none());
-        let service = ConnectionService {
-            router: TowerToHyperService::new(self.router.clone()),
+        http1.keep_alive(target.is_none() && !client.slot.is_spare());
+        let service = ConnectionService(Arc::new(ConnectionState {
+            router: Arc::clone(&self.router),
             api: SharedApi::clone(&self.api),
             tracker: Arc::clone(&tracker),
             target,
-            peer,
+            client,
             input: Arc::clone(&input),
-        };
+        }));
         let serving = async {
             match version {
                 // HTTP/2 can send GOAWAY at any time, which also tells the client which requests were

@@ -5,16 +5,16 @@
 
 use std::sync::Arc;
 
-use axum::Router;
-use axum::body::HttpBody;
-use axum::extract::{Request, State};
+use axum::body::{Body, HttpBody};
+use axum::extract::Request;
 use axum::response::Response;
-use axum::routing::{MethodRouter, any};
 use futures_util::future::BoxFuture;
+use http::Method;
+use http::header::{CONNECTION, CONTENT_LENGTH};
 use stator_core::access;
 use stator_db::Resources;
 
-use crate::access::{Caller, Requirement};
+use crate::access::{Caller, ConnectionSlot, Requirement};
 use crate::freeze::Arrival;
 use crate::http::api_state::SharedApi;
 use crate::http::guard::{self, RouteClass};
@@ -27,15 +27,21 @@ use crate::http::{
 use crate::memory::{ResponseMemory, Workspace};
 use crate::workers;
 
-pub(super) fn build(api: &SharedApi) -> Router {
-    let mut router = Router::new();
-    for (patterns, rule, handler) in routes() {
-        for pattern in patterns {
-            router = router.route(pattern, route(rule, Arc::clone(&handler)));
-        }
-    }
-    let anonymous = api.for_caller(Caller::Anonymous, None);
-    router.fallback(route(SIGNED_IN, inline(no_such_path))).with_state(anonymous)
+pub(super) struct Router {
+    routes: matchit::Router<Route>,
+    fallback: Route,
+    anonymous: SharedApi,
+}
+
+struct Route {
+    rule: AccessRule,
+    handler: Handler,
+}
+
+/// The connection on which a request has arrived.
+pub(super) struct Client {
+    pub(super) peer: Peer,
+    pub(super) slot: ConnectionSlot,
 }
 
 /// The route table: path patterns, access rule and handler. A test checks that each route is described in
@@ -111,7 +117,9 @@ const BACKUP_OR_RESTORE: AccessRule =
 
 /// A type-erased route handler, so that the surrounding code is compiled only once.
 type Handler = Arc<
-    dyn Fn(SharedApi, Request) -> BoxFuture<'static, (HandlerResult, Arc<Workspace>)> + Send + Sync,
+    dyn Fn(&SharedApi, Request, Arrival) -> BoxFuture<'static, (HandlerResult, Arc<Workspace>)>
+        + Send
+        + Sync,
 >;
 
 /// Runs a handler on the connection's thread, moving it to a worker if it turns out to be expensive.
@@ -119,9 +127,8 @@ fn inline<F>(handler: fn(SharedApi, Request) -> F) -> Handler
 where
     F: Future<Output = HandlerResult> + Send + 'static,
 {
-    Arc::new(move |api, mut request| {
-        let arrival = request.extensions_mut().remove::<Arrival>();
-        Box::pin(api.execute_since(arrival, None, move |api| Box::pin(handler(api, request))))
+    Arc::new(move |api, request, arrival| {
+        Box::pin(api.execute_since(Some(arrival), None, move |api| Box::pin(handler(api, request))))
     })
 }
 
@@ -131,54 +138,104 @@ where
     F: Future<Output = HandlerResult> + Send + 'static,
 {
     let inline = inline(handler);
-    Arc::new(move |api, request| {
-        let (runtime, work) = (api.runtime.clone(), inline(api, request));
+    Arc::new(move |api, request, arrival| {
+        let (runtime, work) = (api.runtime.clone(), inline(api, request, arrival));
         Box::pin(async move { workers::run_on(&runtime, work).await })
     })
 }
 
-/// Wraps a handler with access checks and converts its errors to read or write problems, all within the
-/// request id's scope.
-fn route(rule: AccessRule, handler: Handler) -> MethodRouter<SharedApi> {
-    any(async move |State(anonymous): State<SharedApi>, request: Request| -> Response {
-        let method = request.method().clone();
-        let tag = anonymous.requests.tag(request.headers());
-        let work = tag.scope(async {
-            guard::check_one_host(&request)?;
-            let index = usize::from(Intent::from_method(&method) != Intent::Read);
-            let (class, needs) = (rule.class[index], rule.needs[index]);
-            let is_enforced = anonymous.backend.view().access.is_enforced();
-            guard::check(&anonymous.config, &request, class, is_enforced)?;
-            let peer = request.extensions().get::<Peer>().copied();
+impl Router {
+    pub(super) fn new(api: &SharedApi) -> Self {
+        let mut table = matchit::Router::new();
+        for (patterns, rule, handler) in routes() {
+            for &pattern in patterns {
+                table
+                    .insert(pattern, Route { rule, handler: Arc::clone(&handler) })
+                    .expect("no patterns conflict");
+            }
+        }
+        let fallback = Route { rule: SIGNED_IN, handler: inline(no_such_path) };
+        Self { routes: table, fallback, anonymous: api.for_caller(Caller::Anonymous, None) }
+    }
+
+    /// Handles a request within its id's scope, and converts errors to read or write problems.
+    pub(super) async fn call(
+        &self,
+        request: Request,
+        client: &Client,
+        arrival: Arrival,
+    ) -> Response {
+        let (method, requests) = (request.method().clone(), &self.anonymous.requests);
+        let tag = requests.tag(request.headers());
+        let result = tag.scope(self.dispatch(request, client, arrival)).await;
+        let mut response = requests.finish(tag, &method, result);
+        if method == Method::HEAD {
+            let length = std::mem::replace(response.body_mut(), Body::empty()).size_hint().exact();
+            if let Some(length) = length {
+                response.headers_mut().entry(CONTENT_LENGTH).or_insert(length.into());
+            }
+        }
+        response
+    }
+
+    /// Checks the client's access, and runs the route's handler.
+    async fn dispatch(
+        &self,
+        mut request: Request,
+        client: &Client,
+        arrival: Arrival,
+    ) -> HandlerResult {
+        let Route { rule, handler } =
+            self.routes.at(request.uri().path()).map_or(&self.fallback, |route| route.value);
+        guard::check_one_host(&request)?;
+        let intent = Intent::from_method(request.method());
+        let index = usize::from(intent != Intent::Read);
+        let (class, needs, anonymous) = (rule.class[index], rule.needs[index], &self.anonymous);
+        guard::check(&anonymous.config, &request, class, anonymous.client.is_enforced())?;
+        // Skip authentication for probes, so that a stale token can't make a healthy node appear to have
+        // failed.
+        let signed_in;
+        let api = if class == RouteClass::Probe || !sign_in::is_needed(anonymous) {
+            anonymous
+        } else {
             let (path, headers) = (request.uri().path(), request.headers());
-            // Skip authentication for probes, so that a stale token can't make a healthy node appear to have
-            // failed.
-            let api = match class {
-                RouteClass::Probe => SharedApi::clone(&anonymous),
-                _ => sign_in::authenticate(&anonymous, peer, path, headers).await?,
-            };
-            api.client.require(needs).map_err(|denied| Problem::from(&denied))?;
-            check_abandoned(&api, class, &request)?;
-            let wants_end_mark = ndjson::wants_end_mark(request.headers());
-            let (result, workspace) = handler(api, request).await;
-            let result = if wants_end_mark { result.map(ndjson::with_end_mark) } else { result };
-            reserve_for_response(result?, workspace, Intent::from_method(&method)).await
-        });
-        let result = work.await;
-        anonymous.requests.finish(tag, &method, result)
-    })
+            signed_in =
+                Box::pin(sign_in::authenticate(anonymous, Some(client.peer), path, headers))
+                    .await?;
+            &signed_in
+        };
+        api.client.require(needs).map_err(|denied| Problem::from(&denied))?;
+        let is_privileged = class != RouteClass::Data || matches!(needs, Requirement::Cluster(_));
+        if !is_privileged {
+            check_slot(api, &client.slot)?;
+        }
+        let is_console = request.uri().path().starts_with("/console");
+        if is_console {
+            request.extensions_mut().insert(client.peer);
+        }
+        // Refuse an admin change, such as a drop, that was queued during a process freeze. Object writes are
+        // checked individually, against their own timeouts.
+        if class == RouteClass::Admin || is_console && !request.method().is_safe() {
+            arrival.check(api.config.request_timeout).map_err(Problem::from_write)?;
+        }
+        let wants_end_mark = ndjson::wants_end_mark(request.headers());
+        let (result, workspace) = handler(api, request, arrival).await;
+        let result = if wants_end_mark { result.map(ndjson::with_end_mark) } else { result };
+        reserve_for_response(result?, workspace, intent).await
+    }
 }
 
-/// Refuses an admin change, such as a drop, that was queued during a process freeze. Object writes are
-/// checked individually, against their own timeouts.
-fn check_abandoned(api: &SharedApi, class: RouteClass, request: &Request) -> Result<(), Problem> {
-    let is_form = !request.method().is_safe() && request.uri().path().starts_with("/console");
-    if (class == RouteClass::Admin || is_form)
-        && let Some(arrival) = request.extensions().get::<Arrival>()
-    {
-        arrival.check(api.config.request_timeout).map_err(Problem::from_write)?;
-    }
-    Ok(())
+/// Refuses an ordinary request on a connection that is beyond the node's limit, or its user's share.
+fn check_slot(api: &SharedApi, slot: &ConnectionSlot) -> Result<(), Problem> {
+    let detail = if slot.is_spare() && api.client.caller().user().is_some() {
+        "the node has reached its limit of connections: close idle ones, or ask another node"
+    } else if !slot.claim(&api.client) {
+        "this user has too many connections to the node: close idle ones, or ask another node"
+    } else {
+        return Ok(());
+    };
+    Err(Problem::new(kind::OVERLOADED, detail)
+        .with_header(CONNECTION, http::HeaderValue::from_static("close")))
 }
 
 /// Keeps a response's memory reserved until the client has received it. A streamed response reserves memory

@@ -30,9 +30,6 @@ pub(super) async fn authenticate(
     headers: &HeaderMap,
 ) -> Result<SharedApi, Problem> {
     let view = anonymous.backend.view();
-    if !view.access.is_enforced() && anonymous.config.access.audit().is_none() {
-        return Ok(SharedApi::clone(anonymous));
-    }
     let api = anonymous.for_caller(Caller::Anonymous, peer.and_then(|peer| peer.address));
     if !view.access.is_enforced() {
         return Ok(api);
@@ -45,6 +42,11 @@ pub(super) async fn authenticate(
         api.client.set_caller(Caller::Session(Box::new(session)));
     }
     Ok(api)
+}
+
+/// Whether requests must be told apart, for their permissions or for the audit log.
+pub(super) fn is_needed(anonymous: &SharedApi) -> bool {
+    anonymous.client.is_enforced() || anonymous.config.access.audit().is_some()
 }
 
 async fn check_credentials(api: &ApiState, header: &HeaderValue) -> Result<(), Problem> {

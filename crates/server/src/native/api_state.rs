@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use stator_core::ring::RingVersion;
-use tokio::sync::Semaphore;
 
 use super::NativeConfig;
 use crate::backend::Backend;
@@ -21,8 +20,6 @@ pub(super) struct ApiState {
     pub(super) config: NativeConfig,
     pub(super) limits: ConnectionLimits,
     pub(super) memory: Memory,
-    /// Limits the operations in flight at the node.
-    pub(super) in_flight: Semaphore,
 }
 
 impl ApiState {
@@ -31,13 +28,7 @@ impl ApiState {
         config: NativeConfig,
         limits: ConnectionLimits,
     ) -> SharedApi {
-        Arc::new(Self {
-            backend,
-            limits,
-            memory: config.memory.clone(),
-            in_flight: Semaphore::new(config.max_in_flight.max(1)),
-            config,
-        })
+        Arc::new(Self { backend, limits, memory: config.memory.clone(), config })
     }
 
     /// The maximum frame length. A longer frame closes the connection, so the limit is well above the maximum

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use stator_core::access::Denied;
+use stator_core::admission::Class;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{Content, Key, Metadata, NameError, ObjectKey, Sibling};
 use stator_core::protocol::request::{
@@ -18,8 +19,6 @@ use stator_wire::client::{
     CallError, CallRequest, CallResponse, ClientCall, Denial, ObjectResponse, OversizedPart,
     ResponseSibling,
 };
-use tokio::sync::SemaphorePermit;
-use tokio::time::timeout;
 
 use super::api_state::SharedApi;
 use super::topology;
@@ -61,8 +60,8 @@ impl Call {
     /// Executes the call. Returns its id, the newest known ring version, and the result.
     pub(super) async fn execute(self) -> (u64, RingVersion, CallOutcome) {
         let Self { api, node, id, deadline, request, arrival } = self;
-        let admission = Admission::new(&node, &api.memory, arrival);
-        let workspace = Workspace::new(admission.memory.clone(), Placement::default(), None);
+        let admission = Admission::new(&node, Class::Interactive, arrival);
+        let workspace = Workspace::new(node.memory_share(&api.memory), Placement::default(), None);
         let (local, budget) = (LocalNode::Request(Arc::new(admission)), workspace.budget());
         let cx = CallContext { api: Arc::clone(&api), local, node, budget, deadline };
         let result = match workspace.run(Box::pin(async move { cx.handle(request).await })).await {
@@ -105,7 +104,6 @@ impl CallContext {
             }
             CallRequest::Delete { key, quorum } => {
                 self.check_key(&key)?;
-                let _permit = self.acquire_permit().await?;
                 self.db(quorum)
                     .delete(key, None)
                     .await
@@ -146,12 +144,6 @@ impl CallContext {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// Waits for an in-flight permit. Fails with `Overloaded` if the deadline passes first.
-    async fn acquire_permit(&self) -> Result<Option<SemaphorePermit<'_>>, CallError> {
-        let permit = timeout(self.remaining(), self.api.in_flight.acquire()).await;
-        Ok(permit.map_err(|_| RequestError::Overloaded)?.ok())
-    }
-
     fn db(&self, quorum: QuorumOptions) -> Db<'_> {
         let (timeout, max_bytes) = (self.remaining(), self.api.config.max_object_bytes);
         Db::new(&self.local, timeout, max_bytes)
@@ -166,7 +158,6 @@ impl CallContext {
         quorum: QuorumOptions,
         seen: Option<SealedContext>,
     ) -> Result<GetResponse, CallError> {
-        let _permit = self.acquire_permit().await?;
         let includes = |reply: &GetResponse| {
             seen.as_ref().map_or(Ok(true), |seen| {
                 self.api.backend.has_seen(key, reply.context.as_ref(), seen)
@@ -186,7 +177,6 @@ impl CallContext {
     ) -> Result<PutResponse, CallError> {
         let PutRequest { key, context, value, quorum, precedence } = request;
         self.check_key(&key)?;
-        let _permit = self.acquire_permit().await?;
         let db = self.db(quorum);
         let NewValue::Value(value) = value else {
             return db.put_row(key, context, value, precedence).await.map_err(call_error);

@@ -11,7 +11,9 @@ use futures_util::future::BoxFuture;
 use stator_core::protocol::request::RequestError;
 use stator_core::ring::RingVersion;
 use stator_node::ClientConnection;
-use stator_wire::client::{CLIENT_PROTOCOL_WITH_USERS, CallError, MAX_CALLS, NodeResponse};
+use stator_wire::client::{
+    CLIENT_PROTOCOL_WITH_USERS, CallError, CallRequest, MAX_CALLS, NodeResponse,
+};
 use stator_wire::proto::{self, CallDecodeError};
 use stator_wire::transport::Sealer;
 use tokio::net::TcpStream;
@@ -24,7 +26,7 @@ use self::writer::{Outgoing, Writer};
 use super::NativeConfig;
 use super::api_state::{ApiState, SharedApi};
 use super::call::Call;
-use crate::access::GuardedBackend;
+use crate::access::{ConnectionSlot, GuardedBackend};
 use crate::backend::Backend;
 use crate::freeze::TrackedSocket;
 use crate::listener::{self, ConnectionLimits};
@@ -62,15 +64,17 @@ pub fn serve_with_limits(
                 client = clients.recv() => client,
             };
             let Some(client) = client else { break };
-            let is_full = connections.len() >= limits.max_connections;
+            let slot =
+                ConnectionSlot::new(&client.stream, connections.len(), limits.max_connections);
             let (api, closing) = (Arc::clone(&api), closing.clone());
             let runtime = api.backend.runtime();
             let task = async move {
                 let (name, from) = (client.name.clone(), client.remote_addr);
-                let result = if is_full {
-                    reject(client, &api, "the node has reached its limit of connections").await
-                } else {
-                    serve_connection(client, api, closing).await
+                let result = match slot.filter(|slot| !slot.is_spare()) {
+                    Some(slot) => serve_connection(client, slot, api, closing).await,
+                    None => {
+                        reject(client, &api, "the node has reached its limit of connections").await
+                    }
                 };
                 if let Err(error) = result {
                     tracing::debug!(client = %name, %from, %error, "a native client's connection ended early");
@@ -116,6 +120,7 @@ async fn close(
 
 async fn serve_connection(
     client: ClientConnection,
+    slot: ConnectionSlot,
     api: SharedApi,
     closing: watch::Receiver<()>,
 ) -> io::Result<()> {
@@ -134,6 +139,7 @@ async fn serve_connection(
     let connection = Connection {
         api,
         node: Arc::new(node),
+        slot,
         supports_users: client.protocol >= CLIENT_PROTOCOL_WITH_USERS,
         responses,
         call_permits: Arc::new(Semaphore::new(MAX_CALLS)),
@@ -156,6 +162,7 @@ struct Connection {
     api: SharedApi,
     /// The node, with this client's permissions.
     node: Arc<GuardedBackend>,
+    slot: ConnectionSlot,
     /// Whether the client's protocol version has `Denied` errors.
     supports_users: bool,
     responses: mpsc::Sender<Outgoing>,
@@ -193,6 +200,11 @@ impl Connection {
                     ));
                 }
             };
+            if !matches!(call.request, CallRequest::SignIn { .. }) && !self.slot.claim(&self.node) {
+                break Err(io::Error::other(
+                    "this user has too many connections to the node: ask another node",
+                ));
+            }
             last_id = call.id.max(last_id);
             let (api, responses) = (Arc::clone(&self.api), self.responses.clone());
             let call = Call::new(api, Arc::clone(&self.node), call, arrival);

@@ -11,12 +11,12 @@ use stator_redis::database::FIRST_STRONG;
 
 use super::RespConfig;
 use super::channels::Channels;
+use super::failover::Failover;
 use super::notifications::Notifier;
-use super::reads::ReadLimiter;
 use super::request::RequestLimits;
 use super::scripts::Scripts;
-use super::semaphore::Semaphore;
 use crate::backend::Backend;
+use crate::budget::Budget;
 use crate::listener::ConnectionLimits;
 use crate::memory::Memory;
 
@@ -25,6 +25,7 @@ const MAX_ARGUMENTS: usize = 64 * 1024;
 const MAX_VALUES_PER_REQUEST: usize = 8;
 /// A floor for the argument size limit, since a key may be longer than the largest value.
 const MIN_ARGUMENT_LIMIT: usize = 64 * 1024;
+const MAX_RETAINED_BYTES: usize = 256 << 20;
 
 pub(super) type SharedApi = Arc<ApiState>;
 
@@ -35,10 +36,9 @@ pub(super) struct ApiState {
     pub(super) limits: ConnectionLimits,
     pub(super) listen_ip: IpAddr,
     pub(super) memory: Memory,
-    /// Limits the operations in flight at the node.
-    pub(super) in_flight: Semaphore,
-    /// Limits the reads in flight.
-    pub(super) reads: ReadLimiter,
+    /// The memory for subscriptions and long client names.
+    pub(super) retained: Budget,
+    pub(super) failover: Failover,
     pub(super) scripts: Scripts,
     pub(super) notifier: Notifier,
     pub(super) channels: Arc<Channels>,
@@ -67,8 +67,8 @@ impl ApiState {
             limits,
             listen_ip,
             memory: config.memory.clone(),
-            in_flight: Semaphore::new(config.max_in_flight.max(1)),
-            reads: ReadLimiter::new(&config),
+            retained: Budget::new(MAX_RETAINED_BYTES),
+            failover: Failover::new(),
             config,
             scripts: Scripts::new(),
             started_at: Instant::now(),

@@ -2,18 +2,22 @@
 //!
 //! To the client, commands must appear to run sequentially. So two commands run concurrently only if neither
 //! writes a key that the other accesses.
+//!
+//! A reply's size is known only when it arrives. So a connection starts with one command at a time, widens by one
+//! with each small reply, and narrows to one after a large reply. It then holds about one large value.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::BuildHasher;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use foldhash::fast::{FixedState, RandomState};
+use foldhash::fast::RandomState;
 use futures_util::stream::{FuturesOrdered, StreamExt};
 use smallvec::SmallVec;
-use stator_redis::{Access, Command, CommandResult};
+use stator_core::admission::MIN_LARGE_BYTES;
+use stator_redis::{Access, Command, CommandResult, Reply};
 
 use crate::memory::Workspace;
 
@@ -21,6 +25,8 @@ use crate::memory::Workspace;
 const MAX_COMMANDS: usize = 64;
 /// The maximum total argument size of a connection's concurrent commands. Further commands wait.
 const MAX_BYTES: usize = 1024 * 1024;
+
+static KEY_HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::default);
 
 /// A command that is being executed.
 pub(super) type InFlight = Pin<Box<dyn Future<Output = Response> + Send>>;
@@ -59,7 +65,7 @@ impl Footprint {
     pub(super) fn for_command(command: &Command, database: u8, arguments: &[Bytes]) -> Self {
         let mut keys = SmallVec::new();
         let qualified = command.keys.qualified(database, arguments);
-        qualified.for_each(|key| keys.push(FixedState::default().hash_one(key)));
+        qualified.for_each(|key| keys.push(KEY_HASHER.hash_one(key)));
         Self { access: command.access, keys, bytes: arguments.iter().map(Bytes::len).sum() }
     }
 }
@@ -76,6 +82,8 @@ pub(super) struct Batch {
     keys: HashMap<u64, Access, RandomState>,
     has_exclusive: bool,
     bytes: usize,
+    /// How many commands may run beside the first.
+    extra_width: usize,
 }
 
 impl Batch {
@@ -96,7 +104,7 @@ impl Batch {
         };
         !self.has_exclusive
             && !touches_all_keys(footprint.access)
-            && self.in_flight.len() < MAX_COMMANDS
+            && self.in_flight.len() <= self.extra_width
             && self.bytes + footprint.bytes <= MAX_BYTES
             && !footprint.keys.iter().any(conflicts)
     }
@@ -123,6 +131,13 @@ impl Batch {
             self.keys.insert(key, footprint.access);
         }
         self.in_flight.push_back(command);
+    }
+
+    /// Adapts the width to the size of a reply.
+    pub(super) fn record_reply(&mut self, response: &Response) {
+        let is_large = response.memory.is_some()
+            && response.result.as_ref().map_or(0, Reply::bytes) >= MIN_LARGE_BYTES;
+        self.extra_width = if is_large { 0 } else { (self.extra_width + 1).min(MAX_COMMANDS - 1) };
     }
 
     /// Polls for the next response. Returns `None` once the batch is empty.

@@ -10,10 +10,13 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use stator_core::admission::UserId;
 use stator_core::object::{BucketName, Key, ObjectKey};
 use stator_node::Subscribers;
 use stator_redis::{Failure, glob};
 use tokio::sync::Notify;
+
+use crate::budget::{Budget, Lease};
 
 const MAX_CHANNEL_BYTES: usize = 1024;
 /// The maximum size of one subscriber's queue.
@@ -24,6 +27,9 @@ const MAX_TOTAL_BYTES: usize = 128 << 20;
 const OVERHEAD: usize = 128;
 /// The approximate number of bytes that a connection dequeues at a time.
 const BATCH_BYTES: usize = 64 * 1024;
+
+/// The maximum number of distinct patterns on a node. Each published message is matched against all of them.
+const MAX_PATTERNS: usize = 16_384;
 
 /// The virtual bucket whose keys stand for channels in permissions and rate limits. Nothing is stored in it.
 pub(super) fn bucket() -> BucketName {
@@ -47,8 +53,8 @@ pub(super) enum SubscriptionKind {
 /// Inboxes by subscriber id.
 type Inboxes = BTreeMap<u64, Arc<Inbox>>;
 
-#[derive(Default)]
 pub(super) struct Channels {
+    pattern_budget: Budget,
     registry: Mutex<Registry>,
     queued_bytes: Arc<AtomicUsize>,
     next_id: AtomicU64,
@@ -60,6 +66,8 @@ struct Registry {
     channels: BTreeMap<Bytes, Inboxes>,
     /// Copy-on-write, so that patterns can be matched without holding the lock.
     patterns: Arc<BTreeMap<Bytes, Inboxes>>,
+    /// Each pattern counts for the user who subscribed to it first.
+    pattern_leases: BTreeMap<Bytes, Lease>,
 }
 
 #[derive(Default)]
@@ -113,7 +121,28 @@ pub(super) struct Subscriber {
     names: BTreeSet<(SubscriptionKind, Bytes)>,
 }
 
+impl Default for Channels {
+    fn default() -> Self {
+        let (registry, queued_bytes, next_id) = Default::default();
+        Self { pattern_budget: Budget::new(MAX_PATTERNS), registry, queued_bytes, next_id }
+    }
+}
+
 impl Channels {
+    /// Returns a lease for [`Subscriber::add`] if the subscription is to a new pattern.
+    pub(super) fn lease(
+        &self,
+        user: UserId,
+        kind: SubscriptionKind,
+        name: &[u8],
+    ) -> Result<Option<Lease>, Failure> {
+        if kind == SubscriptionKind::Channel || self.registry.lock().patterns.contains_key(name) {
+            return Ok(None);
+        }
+        let lease = self.pattern_budget.lease(user, 1);
+        lease.map(Some).ok_or_else(|| Failure::err("the node's clients subscribe to too many different patterns: use channels, or wider patterns"))
+    }
+
     pub(super) fn subscriber(self: &Arc<Self>) -> Subscriber {
         let (id, inbox) = (self.next_id.fetch_add(1, Ordering::Relaxed), Arc::default());
         self.registry.lock().inboxes.insert(id, Arc::clone(&inbox));
@@ -192,6 +221,9 @@ impl Registry {
         inboxes.remove(&id);
         if inboxes.is_empty() {
             names.remove(name);
+            if kind == SubscriptionKind::Pattern {
+                self.pattern_leases.remove(name);
+            }
         }
     }
 }
@@ -218,9 +250,10 @@ impl Inbox {
 }
 
 impl Subscriber {
-    pub(super) fn add(&mut self, kind: SubscriptionKind, name: &[u8]) {
+    pub(super) fn add(&mut self, kind: SubscriptionKind, name: &[u8], lease: Option<Lease>) {
         let name = Bytes::copy_from_slice(name);
         let mut registry = self.channels.registry.lock();
+        registry.pattern_leases.extend(lease.map(|lease| (name.clone(), lease)));
         let inboxes = registry.names(kind).entry(name.clone()).or_default();
         inboxes.insert(self.id, Arc::clone(&self.inbox));
         self.names.insert((kind, name));

@@ -4,7 +4,7 @@ mod connection;
 mod info;
 mod publish;
 mod script;
-mod sentinel;
+pub(super) mod sentinel;
 mod subscribe;
 
 use bytes::Bytes;
@@ -59,10 +59,10 @@ pub(super) async fn execute(
     match session {
         SessionCommand::Acl => connection::acl(api, client, arguments),
         SessionCommand::Auth => connection::auth(client, arguments),
-        SessionCommand::Client => connection::client(client, arguments),
+        SessionCommand::Client => connection::client(api, client, arguments),
         SessionCommand::Command => info::command(arguments),
         SessionCommand::Config => info::config(api, arguments),
-        SessionCommand::Hello => connection::hello(client, arguments),
+        SessionCommand::Hello => connection::hello(api, client, arguments),
         SessionCommand::Info => Ok(info::info(api, arguments)),
         SessionCommand::Locate => info::locate(api, arguments),
         SessionCommand::Publish => publish::publish(api, client, arguments).await,
@@ -71,7 +71,7 @@ pub(super) async fn execute(
         SessionCommand::Reset => Ok(connection::reset(client)),
         SessionCommand::Role => Ok(sentinel::role()),
         SessionCommand::Sentinel => sentinel::sentinel(api, arguments).await,
-        SessionCommand::Script => script::script(api, arguments),
+        SessionCommand::Script => script::script(api, client.node.user_id(), arguments),
         SessionCommand::Select => connection::select(client, arguments),
         SessionCommand::Subscribe => subscribe::subscribe(api, client, arguments),
         SessionCommand::Unsubscribe => Ok(subscribe::unsubscribe(client, arguments)),

@@ -8,6 +8,7 @@
 //! unread. Once too many are unread, further commands are only buffered, within limits and while memory is
 //! available. Beyond that, TCP backpressure applies.
 
+mod departure;
 mod long_writes;
 mod stream;
 mod transaction;
@@ -20,15 +21,20 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
+use stator_core::admission::Class;
 use stator_core::protocol::request::RequestError;
 use stator_db::STEPS_PER_YIELD;
+use stator_node::ServiceLevel;
 use stator_redis::{
-    Command, CommandResult, Elements, ExecPlan, Failure, QueuedCommand, Reply, SessionCommand,
+    Access, Command, CommandResult, Elements, ExecPlan, Failure, QueuedCommand, Reply,
+    SessionCommand,
 };
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::{sleep_until, timeout};
 
+use self::departure::Departure;
 use self::stream::{IoEvent, ReadMode, Stream};
 use super::RespConfig;
 use super::api_state::{ApiState, SharedApi};
@@ -37,9 +43,10 @@ use super::client::Client;
 use super::executor::Executor;
 use super::request::{ParseOutcome, Parser, Request};
 use super::subscriptions::SubscriptionEvent;
-use super::{commands, permissions, rates};
-use crate::access::{Caller, GuardedBackend, Requirement};
+use super::{commands, failover, permissions, rates};
+use crate::access::{Caller, ConnectionSlot, GuardedBackend, Requirement};
 use crate::backend::Backend;
+use crate::freeze::TrackedSocket;
 use crate::listener::{self, ConnectionLimits};
 use crate::memory::{Reservation, StallTracker};
 use crate::socket::Socket;
@@ -56,6 +63,8 @@ const MAX_UNRESERVED_BYTES: usize = 16 * 1024;
 
 /// The fixed work per argument or reply element, in addition to its bytes.
 const ARGUMENT_STEPS: usize = 64;
+
+const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
 
 /// The reply to a plaintext client on a TLS-only port.
 const TLS_REQUIRED: &[u8] =
@@ -84,9 +93,14 @@ pub fn serve_with_limits(
     Box::pin(async move {
         let api = ApiState::new(backend, config, limits, listener.local_addr()?.ip())?;
         let (closing_tx, closing) = watch::channel(());
-        let serve = |stream| {
+        let mut background = JoinSet::new();
+        background.spawn(failover::watch(Arc::downgrade(&api)));
+        let serve = |stream: TrackedSocket, slot: ConnectionSlot| {
             let (api, closing) = (Arc::clone(&api), closing.clone());
             async move {
+                if slot.is_spare() {
+                    return listener::refuse(stream.tcp(), TOO_MANY_CLIENTS);
+                }
                 let accepted =
                     api.config.tls.accept(stream, AppProtocol::Redis, limits.head_timeout);
                 let Some(stream) = listener::handshake(
@@ -99,7 +113,7 @@ pub fn serve_with_limits(
                 else {
                     return;
                 };
-                let connection = Connection::new(api, stream, closing);
+                let connection = Connection::new(api, stream, slot, closing);
                 let placement = connection.executor.placement.clone();
                 if let Err(error) = placement.run(Box::pin(connection.serve())).await {
                     tracing::debug!(%error, "a connection of the Redis protocol ended early");
@@ -108,18 +122,20 @@ pub fn serve_with_limits(
         };
         let runtime = || api.backend.runtime();
         let freezes = &api.config.freezes;
-        let connections =
-            listener::accept(&listener, freezes, limits, shutdown, refuse, runtime, serve).await;
+        let connections = listener::accept(
+            &listener,
+            freezes,
+            limits,
+            shutdown,
+            TOO_MANY_CLIENTS,
+            runtime,
+            serve,
+        )
+        .await;
         drop((listener, closing_tx));
         listener::drain(connections, limits).await;
         Ok(())
     })
-}
-
-/// Sends the connection limit error if that is possible without blocking.
-fn refuse(stream: &TcpStream) {
-    // If the write would block, the client just sees the connection close.
-    let _ = stream.try_write(b"-ERR max number of clients reached\r\n");
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,6 +144,7 @@ enum Flow {
     Close,
 }
 
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 struct Connection {
     api: SharedApi,
     stream: Stream,
@@ -142,6 +159,14 @@ struct Connection {
     reservation: Option<Reservation>,
     stall_tracker: Arc<StallTracker>,
     _connection_token: Arc<()>,
+    slot: ConnectionSlot,
+    departure: Departure,
+    /// Whether the last data command was part of a pipeline.
+    is_pipelining: bool,
+    /// Whether the commands of a transaction are being executed.
+    is_executing_transaction: bool,
+    /// Whether to close the connection once the commands that have arrived are answered.
+    is_draining: bool,
     /// Whether the client's input has ended.
     is_eof: bool,
     /// Whether a reply was produced since the node last waited for a command.
@@ -151,7 +176,12 @@ struct Connection {
 }
 
 impl Connection {
-    fn new(api: SharedApi, stream: Socket, closing: watch::Receiver<()>) -> Self {
+    fn new(
+        api: SharedApi,
+        stream: Socket,
+        slot: ConnectionSlot,
+        closing: watch::Receiver<()>,
+    ) -> Self {
         let stall_tracker = StallTracker::register(&api.memory);
         let from = stream.tcp().peer_addr().ok().map(|address| address.ip().to_canonical());
         let access = api.config.access.clone();
@@ -169,6 +199,11 @@ impl Connection {
             batch: Batch::default(),
             reservation: None,
             _connection_token: api.connection_token(),
+            slot,
+            departure: Departure::default(),
+            is_pipelining: false,
+            is_executing_transaction: false,
+            is_draining: false,
             is_eof: false,
             has_replied: false,
             steps: 0,
@@ -177,11 +212,9 @@ impl Connection {
     }
 
     async fn serve(mut self) -> io::Result<()> {
-        let mut is_draining = false;
         loop {
-            if !is_draining && self.stream.is_closing() {
-                is_draining = true;
-                self.stream.cork();
+            if self.stream.is_closing() {
+                self.start_draining();
             }
             if self.process_input().await? == Flow::Close {
                 self.stream.close().await;
@@ -189,7 +222,7 @@ impl Connection {
             }
             // Close even if the next command is partially received, which is always the case during a bulk
             // import.
-            if self.is_eof || is_draining && self.has_replied {
+            if self.is_eof || self.is_draining && self.has_replied {
                 return self.close().await;
             }
             if !self.try_reserve() {
@@ -228,12 +261,21 @@ impl Connection {
         }
     }
 
+    fn start_draining(&mut self) {
+        if !std::mem::replace(&mut self.is_draining, true) {
+            self.stream.cork();
+        }
+    }
+
     /// Waits for a subscriber's next command or messages.
     async fn listen(&mut self) -> io::Result<Flow> {
         let received = tokio::select! {
             biased;
             read = self.stream.read(&mut self.read_buf, ReadMode::Subscriber) => {
                 return Ok(if read? == 0 { Flow::Close } else { Flow::Continue });
+            }
+            () = self.api.failover.isolation.notified() => {
+                Err(Failure::refused("this node reaches too few others, and would miss their messages: subscribe at another node"))
             }
             received = self.client.subscriptions.next(&self.client.node) => received,
         };
@@ -334,16 +376,19 @@ impl Connection {
             return self.reply_in_order(Err(denied.into()), &arguments).await;
         }
         self.start(command, arguments).await?;
-        match self.client.next.take() {
-            Some(ExecPlan::Atomic(step)) => {
+        let Some(plan) = self.client.next.take() else { return Ok(()) };
+        self.is_executing_transaction = true;
+        match plan {
+            ExecPlan::Atomic(step) => {
                 // Runs exclusively, regardless of its keys.
                 let step = Arc::clone(&self.executor).run(database, step);
+                self.departure.on_write();
                 self.batch.add(Footprint::exclusive(), step);
             }
-            Some(ExecPlan::Mixed(plan)) => Box::pin(self.execute_mixed(database, *plan)).await?,
-            Some(ExecPlan::Sequential(queued)) => self.execute_in_order(queued).await?,
-            None => {}
+            ExecPlan::Mixed(plan) => Box::pin(self.execute_mixed(database, *plan)).await?,
+            ExecPlan::Sequential(queued) => self.execute_in_order(queued).await?,
         }
+        self.is_executing_transaction = false;
         Ok(())
     }
 
@@ -384,7 +429,17 @@ impl Connection {
         if !self.batch.can_start(&footprint) {
             self.drain_batch().await?;
         }
-        self.batch.add(footprint, Arc::clone(&self.executor).execute(database, command, arguments));
+        // The last command of a pipeline may be alone by the time it starts.
+        let was_pipelining = std::mem::replace(&mut self.is_pipelining, !is_alone);
+        let is_patient = !is_alone || was_pipelining || self.is_executing_transaction;
+        let class = if is_patient { Class::Pipelined } else { Class::Interactive };
+        if !matches!(command.access, Access::None | Access::Reads | Access::Scans) {
+            self.departure.on_write();
+        }
+        self.batch.add(
+            footprint,
+            Arc::clone(&self.executor).execute(database, command, arguments, class),
+        );
         Ok(())
     }
 
@@ -396,8 +451,7 @@ impl Connection {
         arguments: &[Bytes],
     ) -> io::Result<()> {
         self.drain_batch().await?;
-        let node = Arc::clone(&self.client.node);
-        if let Err(failure) = sign_in(&node, command, arguments).await {
+        if let Err(failure) = self.sign_in(command, arguments).await? {
             return self.reply(Err(failure)).await;
         }
         // After a freeze, refuse `PUBLISH` too: the message may announce a write that was refused.
@@ -410,6 +464,34 @@ impl Connection {
         let result = commands::execute(session, &self.api, &mut self.client, arguments).await;
         self.client.subscriptions.wait_started().await;
         self.reply(result).await
+    }
+
+    /// Signs the client in if the command has a password or a token, and the cluster has users.
+    async fn sign_in(
+        &mut self,
+        command: &Command,
+        arguments: &[Bytes],
+    ) -> io::Result<Result<(), Failure>> {
+        let node = Arc::clone(&self.client.node);
+        let credentials = commands::credentials(command.name, arguments);
+        let Some(credentials) = credentials.filter(|_| node.is_enforced()) else {
+            return Ok(Ok(()));
+        };
+        let result = tokio::select! {
+            biased;
+            result = node.sign_in(credentials) => result,
+            // Commands that follow would run without permissions anyway.
+            () = self.departure.wait(&mut self.stream, self.api.config.request_timeout) => {
+                return Err(io::ErrorKind::ConnectionAborted.into());
+            }
+        };
+        if result.is_ok() && !self.slot.claim(&node) {
+            self.client.should_close = true;
+            return Ok(Err(Failure::err(
+                "max number of clients reached for this user: close idle connections",
+            )));
+        }
+        Ok(result.map_err(|_| Failure::wrong_password()))
     }
 
     /// The database for the next command, taking a queued `SELECT` into account.
@@ -443,30 +525,45 @@ impl Connection {
                 Poll::Pending => Box::pin(self.slow_response()).await?,
             };
             let Some(response) = response else { break };
+            self.batch.record_reply(&response);
             self.send(response).await?;
             self.executor.record_reply();
         }
+        self.departure.on_drained();
         Ok(())
     }
 
-    /// Waits for the next command in flight, unless that would hold back other replies.
+    /// Waits for the next command in flight, unless that would hold back other replies, or the client may have left.
     fn ready_response(&mut self) -> impl Future<Output = Poll<Option<Response>>> {
         poll_fn(|context| match self.batch.poll_next(context) {
-            Poll::Pending if self.write_buf.is_empty() => Poll::Pending,
+            Poll::Pending if self.write_buf.is_empty() && !self.stream.poll_readable(context) => {
+                Poll::Pending
+            }
             poll => Poll::Ready(poll),
         })
     }
 
-    /// Waits for the next in-flight command, flushing earlier replies if it is slow.
+    /// Waits for the next in-flight command. If it is slow, flushes earlier replies, and gives up if the client
+    /// has left.
     async fn slow_response(&mut self) -> io::Result<Option<Response>> {
+        self.departure.observe(&self.stream);
+        let last_activity = self.stream.last_activity();
         tokio::select! {
             biased;
             response = self.batch.next() => return Ok(response),
-            () = sleep_until(self.stream.last_activity() + MAX_FLUSH_DELAY) => {
-                self.stream.try_write(&mut self.write_buf)?;
-            }
+            () = sleep_until(last_activity + MAX_FLUSH_DELAY) => {}
         }
-        Ok(self.batch.next().await)
+        self.stream.try_write(&mut self.write_buf)?;
+        // Commands that are still buffered run, as in Redis, and so does the rest of a transaction.
+        let may_stop = self.read_buf.is_empty() && !self.is_executing_transaction;
+        tokio::select! {
+            biased;
+            response = self.batch.next() => return Ok(response),
+            () = self.departure.wait(&mut self.stream, self.api.config.request_timeout), if may_stop => {}
+        }
+        self.batch = Batch::default();
+        self.close_with_error(Failure::Indeterminate(departure::STOPPED.to_owned())).await?;
+        Err(io::ErrorKind::ConnectionAborted.into())
     }
 
     async fn reply(&mut self, result: CommandResult) -> io::Result<()> {
@@ -476,6 +573,12 @@ impl Connection {
     /// Encodes a reply incrementally, flushing whenever the buffer is large. The reply's memory stays
     /// reserved until it is complete.
     async fn send(&mut self, Response { result, memory }: Response) -> io::Result<()> {
+        // Many clients look for another node only after they have lost their connection.
+        if matches!(result, Err(Failure::Refused(_) | Failure::Indeterminate(_)))
+            && self.api.backend.service_level() == ServiceLevel::NoQuorum
+        {
+            self.start_draining();
+        }
         let (mut next, mut stack) = (Some(result.unwrap_or_else(Failure::into_reply)), Vec::new());
         while let Some(reply) = next {
             match reply {
@@ -521,12 +624,12 @@ impl Connection {
     }
 
     /// Waits until part of the buffered replies and `value` is written, or more input arrives. Keeps driving
-    /// in-flight commands, so that they release their permits.
+    /// in-flight commands, so that their timeouts don't pass.
     async fn transfer(&mut self, value: &mut Bytes) -> io::Result<()> {
         let read_ahead = self.can_read_ahead().then_some(&mut self.read_buf);
         let mut out = Buf::chain(&mut self.write_buf, value);
         let transfer = self.stream.transfer(&mut out, read_ahead);
-        let event = self.executor.window.close_until(self.batch.drive_until(transfer)).await?;
+        let event = self.batch.drive_until(transfer).await?;
         self.is_eof |= event == IoEvent::Eof;
         Ok(())
     }
@@ -599,20 +702,6 @@ impl Connection {
         self.reservation = timeout(self.api.limits.head_timeout, reserve).await.ok().flatten();
         self.stall_tracker.set_holding(self.reservation.is_some());
         self.reservation.is_some()
-    }
-}
-
-/// Signs the client in if the command has a password or a token, and the cluster has users.
-async fn sign_in(
-    node: &GuardedBackend,
-    command: &Command,
-    arguments: &[Bytes],
-) -> Result<(), Failure> {
-    match commands::credentials(command.name, arguments) {
-        Some(credentials) if node.is_enforced() => {
-            node.sign_in(credentials).await.map_err(|_| Failure::wrong_password())
-        }
-        _ => Ok(()),
     }
 }
 

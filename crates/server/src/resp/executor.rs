@@ -1,5 +1,5 @@
 //! Implements the `Host` and `Node` traits that [`stator_redis`] needs to run one connection's commands,
-//! within the API's concurrency and memory limits.
+//! within the node's admission and memory limits.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -9,20 +9,19 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use stator_core::access::{Denied, Permission};
+use stator_core::admission::Class;
 use stator_core::membership::admin::AdminResult;
 use stator_core::object::{BucketName, ObjectKey};
-use stator_core::protocol::request::{ClientResult, NewValue, Operation};
+use stator_core::protocol::request::{ClientResult, Operation};
 use stator_core::ring::view::View;
-use stator_core::strong::Work;
 use stator_core::time::{Instant, WallTime};
-use stator_db::{Db, KeyLock, Meter, Node, Resources, response_bytes};
+use stator_db::{Db, KeyLock, Meter, Node, Resources};
 use stator_redis::{
     AtomicStep, Client, Command, CommandResult, Failure, Host, Reply, Script, ScriptCommands,
 };
 
 use super::api_state::SharedApi;
 use super::batch::{InFlight, Response};
-use super::window::Window;
 use crate::access::{Admission, GuardedBackend, Resource};
 use crate::freeze::InputAge;
 use crate::local::LocalNode;
@@ -39,7 +38,6 @@ pub(super) struct Executor {
     local: LocalNode,
     /// The age of the connection's input. Only changes while no command is in flight.
     pub(super) input: Arc<InputAge>,
-    pub(super) window: Window,
     /// The thread placement of the connection and all its commands.
     pub(super) placement: Placement,
     started: AtomicU64,
@@ -65,7 +63,7 @@ impl Executor {
     pub(super) fn new(api: SharedApi, client: Arc<GuardedBackend>, input: Arc<InputAge>) -> Self {
         let (placement, started, replied) = Default::default();
         let local = LocalNode::Internal(Arc::<GuardedBackend>::clone(&client));
-        Self { api, client, local, input, window: Window::new(), placement, started, replied }
+        Self { api, client, local, input, placement, started, replied }
     }
 
     pub(super) fn execute(
@@ -73,11 +71,12 @@ impl Executor {
         database: u8,
         command: &'static Command,
         arguments: Vec<Bytes>,
+        class: Class,
     ) -> InFlight {
         let meter = self.new_meter();
         Box::pin(async move {
             let host = &*meter.resources().executor;
-            let (node, budget) = (host.node(), meter.budget());
+            let (node, budget) = (host.node(class), meter.budget());
             let db = host.db(&node).with_budget(&budget);
             let result = Client { db: &db, host, database }.execute(command, &arguments).await;
             meter.resources().response(result)
@@ -88,7 +87,7 @@ impl Executor {
         let meter = self.new_meter();
         Box::pin(async move {
             let host = &*meter.resources().executor;
-            let (node, budget) = (host.node(), meter.budget());
+            let (node, budget) = (host.node(Class::Pipelined), meter.budget());
             let db = host.db(&node).with_budget(&budget);
             let result = step.run(Client { db: &db, host, database }).await;
             meter.resources().response(result)
@@ -105,10 +104,10 @@ impl Executor {
         Meter::new(CommandResources { executor: self, sequence, workspace: OnceLock::new() })
     }
 
-    fn node(&self) -> CommandNode<'_> {
+    fn node(&self, class: Class) -> CommandNode<'_> {
         CommandNode {
             executor: self,
-            admission: Admission::in_batch(&self.client, &self.api.memory, self.input.arrival()),
+            admission: Admission::in_batch(&self.client, class, self.input.arrival()),
         }
     }
 
@@ -157,51 +156,9 @@ impl Resources for CommandResources {
     }
 }
 
-/// The limits that an operation waits for.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Queue {
-    /// The connection's window and the read limit.
-    Read,
-    /// The connection's window.
-    Other,
-    /// Only the API's overall limit: the rows of a typed object are small, and an update must not pause
-    /// between them.
-    Row,
-}
-
-impl Queue {
-    fn for_operation(operation: &Operation) -> Self {
-        match operation {
-            Operation::Get { key, .. } if key.is_member() => Self::Row,
-            Operation::Put(put) if matches!(put.value, NewValue::Typed(_)) => Self::Row,
-            Operation::List(request) if request.members.is_some() => Self::Row,
-            Operation::Get { .. } => Self::Read,
-            Operation::Strong(request) if request.work == Work::Read => Self::Read,
-            _ => Self::Other,
-        }
-    }
-}
-
 impl Node for CommandNode<'_> {
     fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientResult> {
-        let (queue, Executor { api, window, .. }) =
-            (Queue::for_operation(&operation), self.executor);
-        Box::pin(async move {
-            let permit = if queue == Queue::Row { None } else { Some(window.acquire().await) };
-            let _read_permit = if queue == Queue::Read {
-                Some(api.reads.acquire(window.expected_size()).await)
-            } else {
-                None
-            };
-            let _in_flight = api.in_flight.acquire().await;
-            let reply = self.admission.request(operation, timeout).await;
-            match (&reply, queue) {
-                (Ok(response), Queue::Read) => window.on_reply(permit, response_bytes(response)),
-                (Ok(_), Queue::Other) => window.on_reply(permit, 0),
-                _ => {}
-            }
-            reply
-        })
+        self.admission.request(operation, timeout).boxed()
     }
 
     fn unrestricted(&self) -> Option<Box<dyn Node + Send>> {
@@ -251,7 +208,7 @@ impl Host for Executor {
     }
 
     fn cache_script(&self, source: &Bytes) -> Result<(), Failure> {
-        self.api.scripts.insert(source).map(drop)
+        self.api.scripts.insert(self.client.user_id(), source).map(drop)
     }
 
     fn find_script(&self, digest: &[u8]) -> Option<Bytes> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
+use stator_core::admission::UserId;
 use stator_redis::{CommandResult, Failure, Script, ScriptCommands};
 use stator_script::MAX_SOURCE_BYTES;
 
@@ -25,8 +26,9 @@ pub(super) struct Scripts {
 
 #[derive(Default)]
 struct Cache {
-    by_digest: HashMap<String, Bytes>,
-    bytes: usize,
+    /// Each script, with the user who sent it first.
+    by_digest: HashMap<String, (UserId, Bytes)>,
+    bytes_by_user: HashMap<UserId, usize>,
 }
 
 impl Scripts {
@@ -38,9 +40,9 @@ impl Scripts {
         self.cache.lock()
     }
 
-    /// Caches a script and returns its digest. A full cache is simply cleared, which is safe because clients
-    /// resend missing scripts.
-    pub(super) fn insert(&self, script: &Bytes) -> Result<String, Failure> {
+    /// Caches a script and returns its digest. A full cache drops the scripts of the user who has the most.
+    /// That is safe, because clients resend missing scripts.
+    pub(super) fn insert(&self, user: UserId, script: &Bytes) -> Result<String, Failure> {
         if script.len() > MAX_SOURCE_BYTES {
             return Err(Failure::err(format!(
                 "the script has {} bytes: at most {MAX_SOURCE_BYTES} are allowed",
@@ -50,12 +52,16 @@ impl Scripts {
         let (digest, bytes) = (stator_script::digest(script), script.len() + ENTRY_OVERHEAD);
         let mut cache = self.cache();
         if !cache.by_digest.contains_key(&digest) {
-            if cache.bytes + bytes > MAX_CACHE_BYTES {
-                *cache = Cache::default();
+            while cache.bytes_by_user.values().sum::<usize>() + bytes > MAX_CACHE_BYTES
+                && let Some((&largest, _)) =
+                    cache.bytes_by_user.iter().max_by_key(|(_, bytes)| **bytes)
+            {
+                cache.bytes_by_user.remove(&largest);
+                cache.by_digest.retain(|_, (owner, _)| *owner != largest);
             }
-            cache.bytes += bytes;
+            *cache.bytes_by_user.entry(user).or_default() += bytes;
             // Copy the script, so that it doesn't keep a larger request buffer alive.
-            cache.by_digest.insert(digest.clone(), Bytes::copy_from_slice(script));
+            cache.by_digest.insert(digest.clone(), (user, Bytes::copy_from_slice(script)));
         }
         Ok(digest)
     }
@@ -63,7 +69,7 @@ impl Scripts {
     pub(super) fn get(&self, digest: &[u8]) -> Option<Bytes> {
         let digest: &[u8; 40] = digest.try_into().ok()?;
         let digest = std::str::from_utf8(digest).ok()?.to_ascii_lowercase();
-        self.cache().by_digest.get(&digest).cloned()
+        self.cache().by_digest.get(&digest).map(|(_, script)| script.clone())
     }
 
     /// Runs a script on a thread of its own.
@@ -96,8 +102,9 @@ mod tests {
     #[test]
     fn entry_overhead_counts_towards_cache_limit() {
         let scripts = Scripts::new();
-        let insert =
-            |number: usize| scripts.insert(&number.to_string().into()).expect("it is short");
+        let insert = |number: usize| {
+            scripts.insert(UserId(1), &number.to_string().into()).expect("it is short")
+        };
         let first = insert(0);
         assert!(scripts.get(first.as_bytes()).is_some());
         for number in 1..=65_536 {

@@ -6,19 +6,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use stator_core::access::Permission;
+use stator_core::admission::UserId;
 use stator_redis::{Failure, Reply, glob};
 use tokio::sync::broadcast::Receiver;
 use tokio::time::timeout;
 
 use super::channels::{self, Channels, Delivery, Lagged, Subscriber, SubscriptionKind};
+use super::failover::{Announcement, Failover, SWITCH_CHANNEL};
 use super::notifications::{EVENTS, Follower, Notification, Notifier};
 use crate::access::{GuardedBackend, Resource, WATCH_PERMISSIONS};
 use crate::backend::Backend;
+use crate::budget::{Budget, Lease};
 
-/// The memory limit for one connection's subscriptions.
+/// The limit for the names of one connection's subscriptions.
 const MAX_BYTES: usize = 1 << 20;
-/// The approximate memory overhead per subscription.
-const ENTRY_OVERHEAD: usize = 100;
+/// The approximate memory overhead per subscription, besides two copies of its name.
+const ENTRY_OVERHEAD: usize = 512;
 /// The maximum number of patterns per connection. Each notification is matched against every pattern, and may
 /// produce a message for each.
 const MAX_PATTERNS: usize = 128;
@@ -62,7 +65,10 @@ fn channel(family: &str, database: u8, rest: &[u8]) -> Bytes {
 pub(super) struct Subscriptions {
     channels: BTreeSet<Bytes>,
     patterns: BTreeSet<Bytes>,
+    /// The size of the names.
     bytes: usize,
+    lease: Option<Lease>,
+    announcements: Option<Receiver<Announcement>>,
     /// Keyed by the database number that the client uses.
     followers: BTreeMap<u8, Arc<Follower>>,
     receiver: Option<Receiver<Notification>>,
@@ -82,10 +88,13 @@ impl Subscriptions {
         }
     }
 
-    pub(super) fn check_limits(
-        &self,
+    /// Checks the limits, and reserves memory for more subscriptions. Call [`Self::release_unused`] afterwards.
+    pub(super) fn reserve(
+        &mut self,
         kind: SubscriptionKind,
         names: &[Bytes],
+        budget: &Budget,
+        user: UserId,
     ) -> Result<(), Failure> {
         if kind == SubscriptionKind::Pattern {
             names.iter().try_for_each(|name| glob::check(name))?;
@@ -95,12 +104,39 @@ impl Subscriptions {
                 "a connection may subscribe to {MAX_PATTERNS} patterns: use wider ones"
             )));
         }
-        if self.bytes + names.iter().map(|name| ENTRY_OVERHEAD + name.len()).sum::<usize>()
-            > MAX_BYTES
-        {
+        let bytes = self.bytes + names.iter().map(Bytes::len).sum::<usize>();
+        if bytes > MAX_BYTES {
             return Err(Failure::err("this connection has too many subscriptions: use a pattern"));
         }
+        let memory = memory_bytes(self.count() + names.len(), bytes);
+        self.lease = self.lease.take().or_else(|| budget.lease(user, 0));
+        if !self.lease.as_mut().is_some_and(|lease| lease.resize(memory)) {
+            return Err(Failure::err(
+                "the node has no memory for more subscriptions: use a pattern, or another node",
+            ));
+        }
         Ok(())
+    }
+
+    pub(super) fn release_unused(&mut self) {
+        let memory = memory_bytes(self.count(), self.bytes);
+        if memory == 0 {
+            *self = Self::default();
+        } else if let Some(lease) = &mut self.lease {
+            lease.resize(memory);
+        }
+    }
+
+    /// Subscribes to Sentinel's announcements if `name` is their channel.
+    pub(super) fn follow_failovers(
+        &mut self,
+        failover: &Failover,
+        kind: SubscriptionKind,
+        name: &[u8],
+    ) {
+        if kind == SubscriptionKind::Channel && name == SWITCH_CHANNEL.as_bytes() {
+            self.announcements.get_or_insert_with(|| failover.subscribe());
+        }
     }
 
     pub(super) fn listen(&mut self, notifier: &Notifier, followers: BTreeMap<u8, Arc<Follower>>) {
@@ -116,13 +152,14 @@ impl Subscriptions {
         channels: &Arc<Channels>,
         kind: SubscriptionKind,
         name: &[u8],
+        lease: Option<Lease>,
     ) {
-        self.subscriber.get_or_insert_with(|| channels.subscriber()).add(kind, name);
+        self.subscriber.get_or_insert_with(|| channels.subscriber()).add(kind, name, lease);
     }
 
     pub(super) fn add(&mut self, kind: SubscriptionKind, name: &[u8]) {
         if self.names(kind).insert(Bytes::copy_from_slice(name)) {
-            self.bytes += ENTRY_OVERHEAD + name.len();
+            self.bytes += name.len();
         }
     }
 
@@ -131,11 +168,12 @@ impl Subscriptions {
             subscriber.remove(kind, name);
         }
         if self.names(kind).remove(name) {
-            self.bytes -= ENTRY_OVERHEAD + name.len();
+            self.bytes -= name.len();
         }
-        if self.count() == 0 {
-            *self = Self::default();
+        if !self.channels.contains(SWITCH_CHANNEL.as_bytes()) {
+            self.announcements = None;
         }
+        self.release_unused();
     }
 
     /// Waits until all followers are guaranteed to see subsequent changes.
@@ -166,6 +204,7 @@ impl Subscriptions {
         tokio::select! {
             messages = next_messages(self.subscriber.as_ref(), node) => messages,
             notifications = next_notifications(self.receiver.as_mut(), batch, node) => notifications,
+            messages = next_announcement(self.announcements.as_mut()) => Ok(SubscriptionEvent::Messages(messages)),
         }
     }
 
@@ -200,6 +239,24 @@ impl Subscriptions {
         }
         Reply::Sequence(messages)
     }
+}
+
+const fn memory_bytes(count: usize, name_bytes: usize) -> usize {
+    count * ENTRY_OVERHEAD + 2 * name_bytes
+}
+
+async fn next_announcement(receiver: Option<&mut Receiver<Announcement>>) -> Reply {
+    let Some(receiver) = receiver else { return std::future::pending().await };
+    // After an error, the next call returns the latest announcement.
+    let messages = receiver.recv().await.unwrap_or_default();
+    let push = |message: &Bytes| {
+        Reply::Push(vec![
+            Reply::text("message"),
+            Reply::text(SWITCH_CHANNEL),
+            Reply::Bulk(message.clone()),
+        ])
+    };
+    Reply::Sequence(messages.iter().map(push).collect())
 }
 
 async fn next_notifications(

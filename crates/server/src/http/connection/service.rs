@@ -6,14 +6,14 @@
 //!   drops a `Content-Length` that accompanies `Transfer-Encoding`, but a proxy may have framed the body by
 //!   that length (RFC 9112, 6.1 and 11.2).
 //! - The rest of a refused request's body is drained before the response is sent ([`super::upload`]).
-//! - During shutdown, the response announces that the connection will close.
+//! - During shutdown, the response announces that the connection will close. So does a server error of a node
+//!   without a quorum, so that a load balancer can pick another node.
 //! - The response is sent in chunks, and their progress is tracked ([`super::outbound`]).
 
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
@@ -21,29 +21,30 @@ use http::header::{CONNECTION, TRANSFER_ENCODING};
 use http::{HeaderValue, Version};
 use hyper::body::{Body as _, Incoming};
 use hyper::service::Service;
-use hyper_util::service::TowerToHyperService;
+use stator_node::ServiceLevel;
 
 use super::outbound::ResponseTracker;
 use super::tracked_body::TrackedBody;
 use super::upload::Upload;
-use crate::freeze::InputAge;
+use crate::freeze::{Arrival, InputAge};
 use crate::http::api_state::SharedApi;
 use crate::http::body::no_memory;
 use crate::http::path::LongTarget;
-use crate::http::sign_in::Peer;
+use crate::http::router::{Client, Router};
 use crate::memory::ResponseMemory;
 
 /// Request heads larger than this must reserve memory.
 const SMALL_HEAD_BYTES: usize = 8 * 1024;
 
-#[derive(Clone)]
-pub(super) struct ConnectionService {
-    pub(super) router: TowerToHyperService<Router>,
+pub(super) struct ConnectionService(pub(super) Arc<ConnectionState>);
+
+pub(super) struct ConnectionState {
+    pub(super) router: Arc<Router>,
     pub(super) api: SharedApi,
     pub(super) tracker: Arc<ResponseTracker>,
     /// The extracted long target of the connection's only request, if any.
     pub(super) target: Option<LongTarget>,
-    pub(super) peer: Peer,
+    pub(super) client: Client,
     pub(super) input: Arc<InputAge>,
 }
 
@@ -53,20 +54,22 @@ impl Service<http::Request<Incoming>> for ConnectionService {
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Infallible>> + Send>>;
 
     fn call(&self, mut request: http::Request<Incoming>) -> Self::Future {
-        if let Some(target) = &self.target {
+        if let Some(target) = &self.0.target {
             request.extensions_mut().insert(target.clone());
         }
-        request.extensions_mut().insert(self.peer);
-        request.extensions_mut().insert(self.input.arrival());
-        let this = self.clone();
-        self.tracker.on_request();
+        let (this, arrival) = (Arc::clone(&self.0), self.0.input.arrival());
+        this.tracker.on_request();
         Box::pin(async move {
             let is_chunked = request.headers().contains_key(TRANSFER_ENCODING);
             let is_http1 = request.version() < Version::HTTP_2;
-            let mut response = this.handle(request).await;
+            let mut response = this.handle(request, arrival).await;
             this.tracker.on_response();
-            if is_http1 && (is_chunked || this.tracker.is_closing()) {
+            let is_isolated = response.status().is_server_error()
+                && this.api.backend.service_level() == ServiceLevel::NoQuorum;
+            if is_http1 && (is_chunked || is_isolated || this.tracker.is_closing()) {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            } else if !is_http1 {
+                response.headers_mut().remove(CONNECTION);
             }
             let reservation = response.extensions_mut().remove::<ResponseMemory>();
             Ok(response.map(|body| TrackedBody::new(body, reservation, &this.tracker)))
@@ -74,21 +77,25 @@ impl Service<http::Request<Incoming>> for ConnectionService {
     }
 }
 
-impl ConnectionService {
-    async fn handle(&self, request: http::Request<Incoming>) -> Response {
-        if request.body().is_end_stream() {
-            return self.route(request.map(Body::new)).await;
-        }
+impl ConnectionState {
+    async fn handle(&self, request: http::Request<Incoming>, arrival: Arrival) -> Response {
         let (head, body) = request.into_parts();
-        let upload = Upload::new(&head.headers, body);
-        let response = self.route(Request::from_parts(head, Body::new(upload.clone()))).await;
-        if response.status().is_client_error() || response.status().is_server_error() {
-            upload.discard().await;
+        let (body, upload) = if body.is_end_stream() {
+            (Body::empty(), None)
+        } else {
+            let upload = Upload::new(&head.headers, body);
+            (Body::new(upload.clone()), Some(upload))
+        };
+        let response = self.route(Request::from_parts(head, body), arrival).await;
+        if let Some(upload) = upload
+            .filter(|_| response.status().is_client_error() || response.status().is_server_error())
+        {
+            Box::pin(upload.discard()).await;
         }
         response
     }
 
-    async fn route(&self, request: Request) -> Response {
+    async fn route(&self, request: Request, arrival: Arrival) -> Response {
         let bytes = head_bytes(&request);
         let reservation = (bytes > SMALL_HEAD_BYTES).then(|| self.api.memory.try_reserve(bytes));
         if matches!(reservation, Some(None)) {
@@ -99,10 +106,7 @@ impl ConnectionService {
                 Err(no_memory()),
             );
         }
-        match self.router.call(request).await {
-            Ok(response) => response,
-            Err(never) => match never {},
-        }
+        self.router.call(request, &self.client, arrival).await
     }
 }
 

@@ -107,7 +107,9 @@ impl Order {
         };
         if is_by_key {
             let after = after.map(cursor::decode_key).transpose()?;
-            return Ok(Self::Key(KeyScan::new(bucket, prefix.unwrap_or_default(), after)));
+            let mut scan = KeyScan::new(bucket.clone(), prefix.unwrap_or_default(), after);
+            api.client.restrict_scan(&mut scan, &bucket);
+            return Ok(Self::Key(scan));
         }
         if prefix.is_some() {
             return Err(Problem::new(

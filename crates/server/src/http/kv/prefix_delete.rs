@@ -26,6 +26,9 @@ const BATCH_SIZE: usize = 32;
 /// The delay before retrying a rate-limited delete.
 const RATE_LIMIT_BACKOFF: Duration = Duration::from_millis(50);
 
+/// After waiting this long, the deletion competes with other requests for the rate limit, so that it isn't starved.
+const MAX_YIELD_TIME: Duration = Duration::from_secs(1);
+
 /// Keys are listed again after this long, to notice newer writes while the deletion is slow.
 const MAX_PAGE_AGE: Duration = Duration::from_secs(1);
 
@@ -134,11 +137,16 @@ impl PrefixDelete {
     /// rather than waiting to fill it. This keeps progress lines flowing, and writing them is the only way to
     /// detect a disconnect if the client sent extra bytes after its request.
     async fn next_batch(&mut self) -> Vec<ListEntry> {
-        let mut batch = Vec::new();
+        let (mut batch, started_at) = (Vec::new(), Instant::now());
         while let Some(ListEntry { key, .. }) =
             self.keys.last().filter(|_| batch.len() < BATCH_SIZE)
         {
-            match self.api.client.charge_requests(|| [(key.bucket().clone(), 1)].into()) {
+            let result = if batch.is_empty() && started_at.elapsed() > MAX_YIELD_TIME {
+                self.api.client.charge_requests(|| [(key.bucket().clone(), 1)].into())
+            } else {
+                self.api.client.charge_bulk_request(key.bucket())
+            };
+            match result {
                 Err(Denied::RateLimited { .. }) if batch.is_empty() => {
                     tokio::time::sleep(RATE_LIMIT_BACKOFF).await;
                 }

@@ -33,7 +33,7 @@ fn store(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result 
     let cache = &snapshot.node_status.total.cache;
     page.gauge(
         "stator_object_cache_bytes",
-        "Bytes of cached objects; the limit is cache_bytes less a part for the engine.",
+        "Bytes of cached objects; the limit is cache_bytes less the indexes of collections.",
         cache.bytes as f64,
     )?;
     page.counter(

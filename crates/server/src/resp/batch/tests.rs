@@ -4,7 +4,7 @@ use stator_redis::Reply;
 use super::*;
 
 fn footprint(access: Access, keys: &[&'static str]) -> Footprint {
-    let keys = keys.iter().map(|key| FixedState::default().hash_one(key)).collect();
+    let keys = keys.iter().map(|key| KEY_HASHER.hash_one(key)).collect();
     Footprint { access, keys, bytes: 1 }
 }
 
@@ -15,7 +15,7 @@ fn add(batch: &mut Batch, footprint: Footprint) {
 #[test]
 fn only_conflicting_commands_wait() {
     use Access::{Reads, Scans, Writes};
-    let mut batch = Batch::default();
+    let mut batch = Batch { extra_width: MAX_COMMANDS - 1, ..Batch::default() };
     add(&mut batch, footprint(Writes, &["a", "b"]));
     add(&mut batch, footprint(Reads, &["c"]));
     for (next, expected) in [
@@ -34,7 +34,7 @@ fn only_conflicting_commands_wait() {
 
 #[test]
 fn scan_runs_exclusively() {
-    let mut batch = Batch::default();
+    let mut batch = Batch { extra_width: MAX_COMMANDS - 1, ..Batch::default() };
     assert!(batch.can_start(&footprint(Access::Scans, &[])));
     add(&mut batch, footprint(Access::Scans, &[]));
     assert!(!batch.can_start(&footprint(Access::Reads, &["a"])));
@@ -42,7 +42,7 @@ fn scan_runs_exclusively() {
 
 #[test]
 fn batch_limits_commands_and_bytes() {
-    let mut batch = Batch::default();
+    let mut batch = Batch { extra_width: MAX_COMMANDS - 1, ..Batch::default() };
     let huge = Footprint { bytes: usize::MAX, ..footprint(Access::Writes, &["a"]) };
     assert!(batch.can_start(&huge), "an empty batch accepts any size");
     for _ in 0..MAX_COMMANDS {
@@ -51,14 +51,14 @@ fn batch_limits_commands_and_bytes() {
     }
     assert!(!batch.can_start(&footprint(Access::Reads, &["a"])));
 
-    let mut batch = Batch::default();
+    let mut batch = Batch { extra_width: MAX_COMMANDS - 1, ..Batch::default() };
     add(&mut batch, Footprint { bytes: MAX_BYTES, ..footprint(Access::Writes, &["a"]) });
     assert!(!batch.can_start(&footprint(Access::Reads, &["b"])));
 }
 
 #[tokio::test]
 async fn drive_until_completes_commands() {
-    let mut batch = Batch::default();
+    let mut batch = Batch { extra_width: MAX_COMMANDS - 1, ..Batch::default() };
     for number in 0..3 {
         let command = async move {
             tokio::task::yield_now().await;
@@ -83,7 +83,7 @@ async fn drive_until_completes_commands() {
 
 #[tokio::test]
 async fn completed_commands_do_not_conflict() {
-    let mut batch = Batch::default();
+    let mut batch = Batch { extra_width: MAX_COMMANDS - 1, ..Batch::default() };
     add(&mut batch, footprint(Access::Writes, &["a"]));
     assert!(batch.next().await.is_some());
     assert!(batch.next().await.is_none());

@@ -4,7 +4,7 @@ const MIB: usize = 1 << 20;
 
 fn subscribe(channels: &Arc<Channels>, name: &str) -> Subscriber {
     let mut subscriber = channels.subscriber();
-    subscriber.add(SubscriptionKind::Channel, name.as_bytes());
+    subscriber.add(SubscriptionKind::Channel, name.as_bytes(), None);
     subscriber
 }
 
@@ -44,7 +44,7 @@ fn many_slow_subscribers_share_one_limit() {
 fn unsubscribe_stops_delivery_and_frees_memory() {
     let channels = Arc::<Channels>::default();
     let mut subscriber = subscribe(&channels, "news");
-    subscriber.add(SubscriptionKind::Pattern, b"n*");
+    subscriber.add(SubscriptionKind::Pattern, b"n*", None);
     assert_eq!(channels.deliver(b"news", b"1"), 2);
     subscriber.remove(SubscriptionKind::Channel, &"news".into());
     let expected =

@@ -105,7 +105,7 @@ pub(super) fn acl(api: &ApiState, client: &mut Client, arguments: &[Bytes]) -> C
 
 /// `HELLO [version [AUTH username password] [SETNAME name]]`. If any part is invalid, nothing
 /// changes.
-pub(super) fn hello(client: &mut Client, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn hello(api: &ApiState, client: &mut Client, arguments: &[Bytes]) -> CommandResult {
     let protocol = match arguments.get(1) {
         None => client.protocol,
         Some(version) => match parse_integer(version) {
@@ -118,7 +118,7 @@ pub(super) fn hello(client: &mut Client, arguments: &[Bytes]) -> CommandResult {
             }
         },
     };
-    let mut name = client.name.clone();
+    let mut name = None;
     let mut rest = arguments.get(2..).unwrap_or_default();
     while let [word, after @ ..] = rest {
         rest = match after {
@@ -127,7 +127,7 @@ pub(super) fn hello(client: &mut Client, arguments: &[Bytes]) -> CommandResult {
                 after
             }
             [new_name, after @ ..] if word.eq_ignore_ascii_case(b"SETNAME") => {
-                name = checked_name(new_name)?;
+                name = Some(new_name);
                 after
             }
             _ => {
@@ -144,7 +144,10 @@ pub(super) fn hello(client: &mut Client, arguments: &[Bytes]) -> CommandResult {
              same time",
         ));
     }
-    (client.protocol, client.name) = (protocol, name);
+    if let Some(name) = name {
+        client.set_name(name, &api.retained)?;
+    }
+    client.protocol = protocol;
     let pair = |key: &str, value| (Reply::text(key), value);
     Ok(Reply::Map(vec![
         pair("server", Reply::text("redis")),
@@ -162,17 +165,14 @@ fn id(client: &Client) -> Reply {
 }
 
 /// `CLIENT ID | GETNAME | SETNAME name | SETINFO option value`.
-pub(super) fn client(client: &mut Client, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn client(api: &ApiState, client: &mut Client, arguments: &[Bytes]) -> CommandResult {
     let subcommand = arguments.get(1).map(|word| word.to_ascii_uppercase()).unwrap_or_default();
     let subcommand = String::from_utf8_lossy(&subcommand).into_owned();
     match (subcommand.as_str(), arguments.get(2..).unwrap_or_default()) {
         ("ID", []) => Ok(id(client)),
         ("GETNAME", []) if client.name.is_empty() => Ok(Reply::Null),
         ("GETNAME", []) => Ok(Reply::Bulk(client.name.clone())),
-        ("SETNAME", [name]) => {
-            client.name = checked_name(name)?;
-            Ok(Reply::OK)
-        }
+        ("SETNAME", [name]) => client.set_name(name, &api.retained).map(|()| Reply::OK),
         ("SETINFO", [option, value]) => set_info(option, value),
         ("ID" | "GETNAME" | "SETNAME" | "SETINFO", _) => {
             Err(Failure::wrong_arity(&format!("client|{subcommand}")))
@@ -182,13 +182,6 @@ pub(super) fn client(client: &mut Client, arguments: &[Bytes]) -> CommandResult 
             info::other_subcommand("CLIENT", &usage, &arguments[1..])
         }
     }
-}
-
-fn checked_name(name: &Bytes) -> Result<Bytes, Failure> {
-    if name.iter().all(u8::is_ascii_graphic) {
-        return Ok(name.clone());
-    }
-    Err(Failure::err("Client names cannot contain spaces, newlines or special characters."))
 }
 
 /// `CLIENT SETINFO`. The value is ignored, but validated as in Redis.

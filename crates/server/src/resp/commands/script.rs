@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use stator_core::admission::UserId;
 use stator_redis::{CommandResult, Failure, Reply, script_body};
 use stator_script::ScriptError;
 
@@ -14,12 +15,12 @@ use crate::resp::api_state::ApiState;
 const CHECK_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// `SCRIPT LOAD script`, `SCRIPT EXISTS digest …` and `SCRIPT FLUSH`.
-pub(super) fn script(api: &ApiState, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn script(api: &ApiState, user: UserId, arguments: &[Bytes]) -> CommandResult {
     let rest = arguments.get(2..).unwrap_or_default();
     let name = arguments.get(1).map(|name| name.to_ascii_uppercase()).unwrap_or_default();
     match (&name[..], rest) {
         (b"LOAD", [source]) => {
-            let digest = api.scripts.insert(source)?;
+            let digest = api.scripts.insert(user, source)?;
             if let Err(ScriptError::Raised(text)) =
                 stator_script::check(&script_body(source)?.0, CHECK_TIMEOUT)
             {

@@ -1,14 +1,15 @@
 //! `SENTINEL` and `ROLE`, which provide failover for clients configured for Redis Sentinel.
 //!
-//! Every node acts as a sentinel and names itself as the master while it is ready. A client that loses its
+//! Every node acts as a sentinel and names itself as the master while it is ready and has a quorum. A client that loses its
 //! node queries the next sentinel, and so finds a reachable node without waiting for failure detection.
 
 use std::net::IpAddr;
 
 use bytes::Bytes;
+use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminRequest, AdminResponse, MemberState, MemberStatus};
 use stator_core::protocol::request::RequestError;
-use stator_node::Readiness;
+use stator_node::{Readiness, ServiceLevel};
 use stator_redis::{CommandResult, Failure, Reply, glob};
 
 use super::info::other_subcommand;
@@ -16,7 +17,7 @@ use crate::resp::api_state::ApiState;
 use crate::resp::channels::SubscriptionKind;
 
 /// The master names listed by `SENTINEL MASTERS`. The other subcommands accept any name.
-const MASTER_NAMES: [&str; 2] = ["mymaster", "stator"];
+pub(in crate::resp) const MASTER_NAMES: [&str; 2] = ["mymaster", "stator"];
 
 const SUBCOMMANDS: [&str; 6] = [
     "GET-MASTER-ADDR-BY-NAME <name>",
@@ -27,7 +28,7 @@ const SUBCOMMANDS: [&str; 6] = [
     "SLAVES <name>",
 ];
 
-/// The channels on which clients expect Sentinel events. Nothing is ever published on them.
+/// The channels on which clients expect Sentinel events. Only `+switch-master` is ever published.
 const EVENTS: [&str; 11] = [
     "+switch-master",
     "switch-master",
@@ -53,16 +54,22 @@ pub(super) fn is_event(kind: SubscriptionKind, name: &[u8]) -> bool {
 /// A node that serves the Redis protocol.
 #[derive(Clone)]
 struct Endpoint {
-    id: String,
+    id: NodeId,
     host: String,
     port: String,
     is_up: bool,
 }
 
-struct Topology {
+pub(in crate::resp) struct Topology {
+    local: Option<Endpoint>,
     master: Option<Endpoint>,
     /// All members but this node.
     sentinels: Vec<Endpoint>,
+}
+
+pub(in crate::resp) fn can_be_master(api: &ApiState) -> bool {
+    api.backend.readiness() == Readiness::Ready
+        && api.backend.service_level() != ServiceLevel::NoQuorum
 }
 
 /// `ROLE`: the role, the replication offset and the replicas.
@@ -73,6 +80,9 @@ pub(super) fn role() -> Reply {
 /// `SENTINEL subcommand [name]`.
 pub(super) async fn sentinel(api: &ApiState, arguments: &[Bytes]) -> CommandResult {
     let subcommand = String::from_utf8_lossy(&arguments[1]).to_ascii_uppercase();
+    if let [name] = &arguments[2..] {
+        api.failover.record_name(name);
+    }
     match (subcommand.as_str(), &arguments[2..]) {
         ("GET-MASTER-ADDR-BY-NAME", [_]) => {
             let address = |Endpoint { host, port, .. }| [host, port].map(Reply::text).into();
@@ -93,7 +103,7 @@ pub(super) async fn sentinel(api: &ApiState, arguments: &[Bytes]) -> CommandResu
         ("SENTINELS", [_]) => {
             let describe = |node: &Endpoint| {
                 let flags = if node.is_up { "sentinel" } else { "s_down,sentinel,disconnected" };
-                Reply::Map(node.fields(node.id.as_bytes(), flags))
+                Reply::Map(node.fields(node.id.to_string().as_bytes(), flags))
             };
             Ok(Reply::Array(Topology::fetch(api).await?.sentinels.iter().map(describe).collect()))
         }
@@ -108,7 +118,7 @@ pub(super) async fn sentinel(api: &ApiState, arguments: &[Bytes]) -> CommandResu
 }
 
 impl Topology {
-    async fn fetch(api: &ApiState) -> Result<Self, Failure> {
+    pub(in crate::resp) async fn fetch(api: &ApiState) -> Result<Self, Failure> {
         let reply = api.backend.admin(AdminRequest::Status, api.config.request_timeout).await;
         let Ok(AdminResponse::Status(status)) = reply else {
             return Err(RequestError::Overloaded.into());
@@ -132,11 +142,24 @@ impl Topology {
             }
             local.host = api.listen_ip.to_string();
         }
-        let master = match api.backend.readiness() {
-            Readiness::Ready => local,
-            Readiness::NotReady(_) => sentinels.iter().find(|node| node.is_up).cloned(),
+        let master = if can_be_master(api) {
+            local.as_ref()
+        } else {
+            sentinels.iter().find(|node| node.is_up)
         };
-        Ok(Self { master, sentinels })
+        Ok(Self { master: master.cloned(), local, sentinels })
+    }
+
+    /// The old and new addresses for `+switch-master`, if a member is `gone`.
+    pub(in crate::resp) fn switch_from(
+        &self,
+        before: &Self,
+        gone: Option<NodeId>,
+    ) -> Option<String> {
+        let new = self.master.as_ref()?;
+        let gone = before.sentinels.iter().chain(&before.local).find(|node| Some(node.id) == gone);
+        let old = gone.filter(|old| old.id != new.id)?;
+        Some(format!("{} {} {} {}", old.host, old.port, new.host, new.port))
     }
 
     fn describe_master(&self, name: &[u8]) -> Option<Reply> {
@@ -156,7 +179,7 @@ impl Endpoint {
     fn from_member(member: &MemberStatus) -> Option<Self> {
         let (host, port) = member.addresses.resp.rsplit_once(':')?;
         Some(Self {
-            id: member.id.to_string(),
+            id: member.id,
             host: host.trim_matches(['[', ']']).to_owned(),
             port: port.to_owned(),
             is_up: member.state == MemberState::Up,
@@ -168,7 +191,7 @@ impl Endpoint {
             (Reply::text("name"), Reply::Bulk(Bytes::copy_from_slice(name))),
             field("ip", &self.host),
             field("port", &self.port),
-            field("runid", &self.id),
+            field("runid", &self.id.to_string()),
             field("flags", flags),
         ]
     }

@@ -16,8 +16,14 @@ use crate::resp::client::Client;
 
 /// `SUBSCRIBE channel [channel …]` and `PSUBSCRIBE pattern [pattern …]`.
 pub(super) fn subscribe(api: &ApiState, client: &mut Client, arguments: &[Bytes]) -> CommandResult {
-    let (kind, names) = (kind(arguments), &arguments[1..]);
-    client.subscriptions.check_limits(kind, names)?;
+    let result = add_subscriptions(api, client, arguments);
+    client.subscriptions.release_unused();
+    result
+}
+
+fn add_subscriptions(api: &ApiState, client: &mut Client, arguments: &[Bytes]) -> CommandResult {
+    let (kind, names, user) = (kind(arguments), &arguments[1..], client.node.user_id());
+    client.subscriptions.reserve(kind, names, &api.retained, user)?;
     api.backend.view().ring_as_member().ok_or(RequestError::NotMember)?;
     let (mut followers, mut wants_keys) = (BTreeMap::new(), false);
     let mut registered = Vec::new();
@@ -25,7 +31,9 @@ pub(super) fn subscribe(api: &ApiState, client: &mut Client, arguments: &[Bytes]
         let databases: Vec<u8> =
             (0..DATABASE_COUNT).filter(|&database| kind.matches_database(name, database)).collect();
         let gets_messages = gets_messages(&client.node, kind, name, !databases.is_empty())?;
-        registered.extend(gets_messages.then_some(name));
+        if gets_messages {
+            registered.push((name, api.channels.lease(user, kind, name)?));
+        }
         wants_keys |= !databases.is_empty() && (!gets_messages || name.starts_with(b"__key"));
         let is_explicit = databases.len() == 1;
         for number in databases {
@@ -50,11 +58,12 @@ pub(super) fn subscribe(api: &ApiState, client: &mut Client, arguments: &[Bytes]
         )?;
     }
     client.subscriptions.listen(&api.notifier, followers);
-    for name in registered {
-        client.subscriptions.register(&api.channels, kind, name);
+    for (name, lease) in registered {
+        client.subscriptions.register(&api.channels, kind, name, lease);
     }
     let confirm = |name: &Bytes| {
         client.subscriptions.add(kind, name);
+        client.subscriptions.follow_failovers(&api.failover, kind, name);
         confirmation(client, arguments, Reply::Bulk(name.clone()))
     };
     Ok(Reply::Sequence(names.iter().map(confirm).collect()))

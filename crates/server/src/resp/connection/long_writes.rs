@@ -8,10 +8,12 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use stator_core::admission::Class;
 use stator_redis::{Access, Command, Failure};
 use tokio::time::{Instant, timeout};
 
 use super::Connection;
+use super::departure::STOPPED;
 
 /// Writes of more keys than this are stopped when the client disconnects.
 const MAX_UNWATCHED_KEYS: usize = 1000;
@@ -24,8 +26,6 @@ const MAX_IDLE_CHECKS: usize = 20;
 /// How far to read ahead when looking for EOF. Larger than the typical client and server socket buffers
 /// combined.
 const MAX_READ_AHEAD_BYTES: usize = 8 << 20;
-
-const STOPPED: &str = "the command stopped because the client closed its connection: send it again, and wait for the reply";
 
 #[inline]
 pub(super) fn is_long(command: &Command, arguments: &[Bytes]) -> bool {
@@ -53,7 +53,8 @@ impl Connection {
         // timeout.
         let is_flush = command.access == Access::Clears;
         let stops_immediately = is_flush && !self.half_closes_immediately().await;
-        let mut write = Arc::clone(&self.executor).execute(database, command, arguments);
+        let mut write =
+            Arc::clone(&self.executor).execute(database, command, arguments, Class::Pipelined);
         // The command only starts writes when polled, so a disconnect needs no separate wake-up.
         let response = poll_fn(|context| {
             // Only read ahead for flushes. Doing so for every bulk load would use too much memory.

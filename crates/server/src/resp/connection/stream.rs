@@ -181,6 +181,17 @@ impl Stream {
         ready.is_some_and(|ready| ready.map_or(true, Ready::is_read_closed))
     }
 
+    /// Whether input or EOF may be waiting. If not, the task is woken when it arrives.
+    pub(super) fn poll_readable(&mut self, context: &mut Context<'_>) -> bool {
+        self.stream.tcp().poll_read_ready(context).is_ready()
+    }
+
+    /// Whether the client has closed its side, and all its commands were read.
+    pub(super) fn has_ended(&self) -> bool {
+        self.is_closed_by_client()
+            && rustix::io::ioctl_fionread(self.stream.tcp()).unwrap_or(0) == 0
+    }
+
     /// Reads without a timeout.
     pub(super) fn poll_read(
         &mut self,

@@ -41,10 +41,11 @@ async fn idle_connections_do_not_block_other_clients() {
     }
     // Take the last connection slot, so that the next client is refused.
     let mut last = api.connect().await;
-    let over_limit = api.get("/livez").await;
+    assert_eq!(api.get("/livez").await.status, 200);
+    let over_limit = api.get("/v1/kv/b/k").await;
     assert_eq!((over_limit.status, over_limit.header("retry-after")), (503, Some("1")));
     last.shutdown().await.expect("it is closed");
     drop((last, idle));
-    let recovery = async { while api.get("/livez").await.status != 200 {} };
+    let recovery = async { while api.put("/v1/kv/b/k", b"v").await.status != 204 {} };
     tokio::time::timeout(TIMEOUT, recovery).await.expect("connections are accepted again");
 }

@@ -108,3 +108,19 @@ async fn long_write_times_out_after_eof() {
         );
     }
 }
+
+#[tokio::test]
+async fn read_ends_when_client_leaves_but_not_when_it_half_closes() {
+    let node = memory_node().gated(|_| true);
+    let api = Api::open(node.clone()).await;
+    let (mut half_closing, mut leaving) = (api.connect().await, api.connect().await);
+    half_closing.send(b"GET a\r\n").await;
+    half_closing.stream.shutdown().await.expect("it is open");
+    leaving.send(b"GET b\r\n").await;
+    node.gate.wait_for_started(2).await;
+    tokio::time::sleep(Duration::from_millis(400)).await;
+    leaving.stream.shutdown().await.expect("it is open");
+    assert!(leaving.read_to_end().await[0].contains("closed its connection"));
+    node.gate.release(1);
+    assert_eq!(half_closing.read_to_end().await, ["nil"]);
+}

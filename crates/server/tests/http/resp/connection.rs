@@ -51,38 +51,11 @@ async fn distinct_keys_run_with_bounded_concurrency() {
     let bytes: Vec<u8> = (0..500).flat_map(|number| set(&format!("k{number}"), "v")).collect();
     conn.send(&bytes).await;
     // The first replies widen the window, which then fills with blocked commands.
-    node.gate.release(64);
-    node.gate.wait_for_in_flight(32).await;
-    node.gate.release(436);
+    node.gate.release(63);
+    node.gate.wait_for_in_flight(64).await;
+    node.gate.release(437);
     assert!(replies(&mut conn, 500).await.iter().all(|reply| reply == "+OK"));
-    assert_eq!(node.gate.max_in_flight(), 32, "the in-flight limit per connection");
-}
-
-/// A value's size is unknown until it is read, so memory is bounded by limiting concurrent reads. The limit
-/// is higher for connections with a history of small values.
-#[tokio::test]
-async fn reads_are_bounded_across_connections() {
-    let node = memory_node().gated(|_| true);
-    let api = Api::open(node.clone()).await;
-    let mut conns = Vec::new();
-    for _ in 0..100 {
-        let mut conn = api.connect().await;
-        conn.send(b"GET k\r\n").await;
-        conns.push(conn);
-    }
-    for limit in [16, 64] {
-        node.gate.wait_for_in_flight(limit).await;
-        // All other connections are served before this one, so every admissible read has started.
-        assert_eq!(api.connect().await.call("PING").await, "+PONG");
-        assert_eq!(node.gate.max_in_flight(), limit);
-        node.gate.release(100);
-        for conn in &mut conns {
-            assert_eq!(conn.reply().await.as_deref(), Some("nil"));
-        }
-        for conn in &mut conns {
-            conn.send(b"GET k\r\n").await;
-        }
-    }
+    assert_eq!(node.gate.max_in_flight(), 64, "the in-flight limit per connection");
 }
 
 /// A client that requests large values without reading the replies ties up only one value, and doesn't block
@@ -127,27 +100,6 @@ async fn replies_do_not_wait_for_slower_commands() {
         node.gate.release(1);
         assert_eq!(conn.reply().await.as_deref(), Some("+OK"));
     }
-}
-
-#[tokio::test]
-async fn in_flight_limit_is_enforced() {
-    let node = memory_node().gated(|_| true);
-    let config = RespConfig { max_in_flight: 3, ..RespConfig::default() };
-    let api = Api::with_config(node.clone(), config, ConnectionLimits::default()).await;
-    let mut conns = Vec::new();
-    for number in 0..10 {
-        let mut conn = api.connect().await;
-        conn.send(&set(&format!("k{number}"), "v")).await;
-        conn.send(b"SCAN 0\r\n").await;
-        conns.push(conn);
-    }
-    node.gate.wait_for_in_flight(3).await;
-    node.gate.release(1000);
-    for conn in &mut conns {
-        assert_eq!(conn.reply().await.as_deref(), Some("+OK"));
-        assert!(conn.reply().await.is_some_and(|reply| reply.starts_with('[')));
-    }
-    assert_eq!(node.gate.max_in_flight(), 3);
 }
 
 #[tokio::test]

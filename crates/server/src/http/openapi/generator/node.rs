@@ -66,7 +66,7 @@ pub(super) fn readyz() -> PathItems {
         )
         .content("text/plain; charset=utf-8", plain("ready\n"));
     let readyz = operation("health", "Is the node ready?", "Accepts any Host header.");
-    let readyz = readyz.response("200", ready);
+    let readyz = with_query_params(readyz, &["strict"]).response("200", ready);
     let extra_errors: &[Kind] = &[kind::NOT_READY];
     parts::read_only_path("/readyz", "readyz", readyz, &[extra_errors])
 }

@@ -227,6 +227,11 @@ fn describe_param(name: &str) -> (Schema, &'static str, Value) {
             "Number of replicas; the default is that of a new bucket.",
             json!(3),
         ),
+        "strict" => (
+            plain(one_of(&["true", "false"])),
+            "Also fail while the node has no quorum, or is still receiving its partitions.",
+            json!("true"),
+        ),
         "after_ms" => (
             plain(text()),
             "How long before the read the write was acknowledged: at most 16 numbers of \

@@ -1,0 +1,59 @@
+//! Notices that a client has left while it waits for a slow command, so that the node stops working for it.
+//!
+//! A closed connection looks like one whose client has only finished sending, as `nc -N` does. Such a client
+//! closes right after its last command, whereas one that gives up has waited first.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::stream::Stream;
+
+pub(super) const STOPPED: &str = "the command stopped because the client closed its connection: send it again, and wait for the reply";
+
+/// A client that closes its side within this time of its last command may still read.
+const HALF_CLOSE_TIME: Duration = Duration::from_millis(100);
+/// Reads get this long in any case, since a stalled node may notice a half-close late.
+const MIN_READ_TIME: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+#[derive(Debug, Default)]
+pub(super) struct Departure {
+    has_writes: bool,
+    is_half_closed: bool,
+}
+
+impl Departure {
+    pub(super) const fn on_write(&mut self) {
+        self.has_writes = true;
+    }
+
+    /// Records that no command is in flight.
+    pub(super) const fn on_drained(&mut self) {
+        self.has_writes = false;
+    }
+
+    /// Call this as soon as the client's side may have closed.
+    pub(super) fn observe(&mut self, stream: &Stream) {
+        self.is_half_closed |=
+            stream.is_closed_by_client() && stream.last_activity().elapsed() < HALF_CLOSE_TIME;
+    }
+
+    /// Resolves once the commands in flight should stop. Writes still get their `timeout`, as they would if the
+    /// client had stayed.
+    pub(super) async fn wait(&mut self, stream: &mut Stream, timeout: Duration) {
+        let min_time = if self.has_writes { timeout } else { MIN_READ_TIME };
+        self.observe(stream);
+        while !self.is_half_closed {
+            sleep(POLL_INTERVAL).await;
+            self.observe(stream);
+            if stream.last_activity().elapsed() >= min_time.max(HALF_CLOSE_TIME)
+                && stream.has_ended()
+                && !self.is_half_closed
+            {
+                return;
+            }
+        }
+        std::future::pending::<()>().await;
+    }
+}

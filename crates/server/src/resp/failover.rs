@@ -1,0 +1,114 @@
+//! Moves Redis clients away from nodes that can't serve them.
+//!
+//! Some Sentinel clients, such as Jedis, ask for the master only once, and then wait for `+switch-master`. So a
+//! node announces the master that it would name whenever a member, or the node itself, stops serving. A node
+//! without a quorum also disconnects its subscribers, since they would miss other nodes' messages unawares.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Weak;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use stator_core::identity::NodeId;
+use stator_core::ring::view::Suspicion;
+use tokio::sync::{Notify, broadcast};
+
+use super::api_state::ApiState;
+use super::commands::sentinel::{MASTER_NAMES, Topology, can_be_master};
+use stator_node::ServiceLevel;
+
+pub(super) const SWITCH_CHANNEL: &str = "+switch-master";
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How many master names, besides the usual ones, are remembered for announcements.
+const MAX_NAMES: usize = 256;
+const MAX_NAME_BYTES: usize = 256;
+
+/// The messages of one announcement, one for each master name.
+pub(super) type Announcement = std::sync::Arc<[Bytes]>;
+
+pub(super) struct Failover {
+    /// The names that clients have asked for, latest last.
+    names: Mutex<VecDeque<Bytes>>,
+    announcements: broadcast::Sender<Announcement>,
+    /// Notified repeatedly while the node has no quorum.
+    pub(super) isolation: Notify,
+}
+
+impl Failover {
+    pub(super) fn new() -> Self {
+        // Only the latest announcement matters.
+        Self {
+            names: Mutex::default(),
+            announcements: broadcast::Sender::new(1),
+            isolation: Notify::new(),
+        }
+    }
+
+    /// Remembers a client's name for the master, since it ignores announcements for other names.
+    pub(super) fn record_name(&self, name: &[u8]) {
+        if name.len() > MAX_NAME_BYTES || MASTER_NAMES.iter().any(|usual| usual.as_bytes() == name)
+        {
+            return;
+        }
+        let mut names = self.names.lock();
+        names.retain(|other| other != name);
+        if names.len() == MAX_NAMES {
+            names.pop_front();
+        }
+        names.push_back(Bytes::copy_from_slice(name));
+    }
+
+    pub(super) fn subscribe(&self) -> broadcast::Receiver<Announcement> {
+        self.announcements.subscribe()
+    }
+
+    /// `addresses` has the host and port of the old master, and those of the new one.
+    fn announce(&self, addresses: &str) {
+        let names = self.names.lock();
+        let names = MASTER_NAMES
+            .iter()
+            .map(|name| name.as_bytes())
+            .chain(names.iter().map(|name| &name[..]));
+        let message = |name| Bytes::from([name, b" ".as_slice(), addresses.as_bytes()].concat());
+        // There may be no subscriber.
+        let _ = self.announcements.send(names.map(message).collect());
+    }
+}
+
+/// The members that can serve clients, as far as this node knows.
+fn usable_members(api: &ApiState) -> BTreeSet<NodeId> {
+    let view = api.backend.view();
+    let is_usable = |node: &NodeId| {
+        if *node == view.me {
+            can_be_master(api)
+        } else {
+            view.suspected.get(node) != Some(&Suspicion::Down)
+        }
+    };
+    view.ring.iter().flat_map(|ring| ring.members.keys().copied()).filter(is_usable).collect()
+}
+
+/// Watches the cluster until the API is dropped.
+pub(super) async fn watch(api: Weak<ApiState>) {
+    let mut last: Option<(BTreeSet<NodeId>, Topology)> = None;
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let Some(api) = api.upgrade() else { return };
+        if api.backend.service_level() == ServiceLevel::NoQuorum {
+            api.failover.isolation.notify_waiters();
+        }
+        let members = usable_members(&api);
+        if last.as_ref().is_some_and(|(old_members, _)| *old_members == members) {
+            continue;
+        }
+        let Ok(topology) = Topology::fetch(&api).await else { continue };
+        if let Some((old_members, old_topology)) = &last {
+            let gone = old_members.difference(&members).next().copied();
+            if let Some(addresses) = topology.switch_from(old_topology, gone) {
+                api.failover.announce(&addresses);
+            }
+        }
+        last = Some((members, topology));
+    }
+}
