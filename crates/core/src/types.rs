@@ -33,7 +33,7 @@ pub use row::{Head, member_value};
 pub(crate) use runs::deleted as deleted_runs;
 pub use score::{Rank, Score, ScoreRange, parse_bound};
 pub use tallies::check_tallies;
-pub(crate) use tallies::continues_unseen_run;
+pub(crate) use tallies::{check_overwrite, continues_unseen_run};
 
 /// How long a client may retry an increment.
 pub const RETRY_WINDOW: Duration = Duration::from_mins(10);

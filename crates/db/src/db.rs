@@ -4,6 +4,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::Either;
 use stator_core::membership::admin::AdminError;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{BucketName, ObjectKey};
@@ -11,7 +12,7 @@ use stator_core::protocol::request::{
     GetResponse, ListPage, ListRequest, NewValue, Operation, Precedence, PutRequest, PutResponse,
     RequestError, Response, StrongRequest, StrongResponse,
 };
-use stator_core::quorum::{QuorumMode, QuorumOptions};
+use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
 use stator_core::time::{Instant, WallTime};
 use stator_core::token::PartitionCount;
 use stator_core::types::TypeError;
@@ -229,14 +230,30 @@ impl<'a> Db<'a> {
         value: NewValue,
         precedence: Precedence,
     ) -> impl Future<Output = Result<PutResponse, Error>> + 'a {
-        let quorum = self.quorum;
-        self.write_row(Operation::Put(Box::new(PutRequest {
-            key,
-            context,
-            value,
-            quorum,
-            precedence,
-        })))
+        let request = Box::new(PutRequest { key, context, value, quorum: self.quorum, precedence });
+        if request.context.is_none() {
+            return Either::Left(self.write_row(Operation::Put(request)));
+        }
+        Either::Right(Box::pin(self.clone().put_with_context(request)))
+    }
+
+    /// A replica refuses to overwrite a counter that it hasn't fully received (rule 24). Reading the row then
+    /// repairs it.
+    async fn put_with_context(self, request: Box<PutRequest>) -> Result<PutResponse, Error> {
+        for level in [Level::All, Level::Quorum] {
+            match self.write_row(Operation::Put(request.clone())).await {
+                Err(Error::Request(RequestError::Type(TypeError::Unsure))) => {}
+                result => return result,
+            }
+            // The client may not be allowed to read.
+            let unrestricted = self.node.unrestricted();
+            let node = unrestricted.as_deref().map_or(self.node, |node| node as &dyn Node);
+            let quorum = QuorumOptions { r: Some(level), ..QuorumOptions::default() };
+            let read = Operation::Get { key: request.key.clone(), quorum, with_context: false };
+            // If this fails, the next attempt is refused too.
+            let _ = node.request(read, self.remaining() / 4).await;
+        }
+        self.write_row(Operation::Put(request)).await
     }
 
     pub(crate) fn write_row(

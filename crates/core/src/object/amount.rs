@@ -14,8 +14,6 @@ const SCALE: i128 = 10_i128.pow(FRACTION_DIGITS);
 pub struct Amount(pub(super) i128);
 
 impl Amount {
-    pub(crate) const ZERO: Self = Self(0);
-
     /// Parses a number such as `-12`, `0.25` or `5e3`, truncating extra fractional digits. Returns `None` if
     /// it is invalid or out of range.
     pub fn parse(text: &[u8]) -> Option<Self> {

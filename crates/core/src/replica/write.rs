@@ -14,7 +14,7 @@ use crate::protocol::request::{NewValue, Precedence};
 use crate::protocol::store::ReadStore;
 use crate::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
 use crate::token::Partition;
-use crate::types::{Change, Document, Head, Minter, TypeError};
+use crate::types::{Change, Document, Head, Minter, TypeError, check_overwrite};
 use crate::version::Dot;
 
 /// The default object size above which new siblings are refused. Nodes exchange whole objects, which grow further
@@ -155,6 +155,7 @@ impl Write<'_> {
         if self.rule == ConflictRule::Siblings && self.context == Context::default() {
             check_not_counter_base(&state, &content, wall)?;
         }
+        check_overwrite(&state, &self.context, wall).map_err(MintError::Type)?;
         let stamp = match self.precedence {
             Precedence::Newest => {
                 let seen = [stamps.newest(wall), state.newest_stamp(), self.context.stamp];
@@ -164,11 +165,10 @@ impl Write<'_> {
         };
         stamps.record(stamp, wall);
         let (dot, entries) = (mint(), state.entries().to_vec());
-        let is_stale = self.context.is_typed && !state.vector().includes(&self.context.vector);
         state.write(self.rule, &self.context, Sibling { dot, stamp, content });
         if self.context.is_typed || !entries.is_empty() {
             let minter = Minter { next_dot: mint, stamp, wall };
-            Change::mark_overwritten(&mut state, entries, &self.context, is_stale, minter);
+            Change::mark_overwritten(&mut state, entries, &self.context, minter);
         }
         let context = self.context.after_put(dot, &state);
         Ok((state, dot, context))

@@ -240,25 +240,30 @@ impl Change {
         if is_full { Err(TypeError::Full) } else { Ok(()) }
     }
 
-    /// Adds a delete marker for the entries in `old_entries` that a plain write has replaced. `is_stale` says
-    /// that the context covers writes which this replica has not received.
+    /// Adds a delete marker for the entries in `old_entries` that a plain write has replaced.
     pub fn mark_overwritten(
         state: &mut ObjectState,
         old_entries: Vec<Entry>,
         context: &Context,
-        is_stale: bool,
         minter: Minter<'_>,
     ) {
         let is_removed = |old: &Entry| !state.entries().iter().any(|entry| entry.dot == old.dot);
         let removed: Vec<Entry> = old_entries.into_iter().filter(is_removed).collect();
         // With last-write-wins, the write's own stamp deletes the members.
         let has_members = context.is_typed && state.rule() == ConflictRule::Siblings;
-        let unknown = (context.is_typed && is_stale).then_some(runs::UNKNOWN_STEPS);
-        let has_runs = |entry: &Entry| matches!(entry.cell, Cell::Count(_) | Cell::Cleared { .. });
-        if has_members || unknown.is_some() || removed.iter().any(has_runs) {
-            let (change, since) = (&Self::default(), Stamp::default());
-            let mut editor = Editor { change, state, minter, upto: context.stamp, since };
-            editor.add_marker(None, removed, unknown, context.stamp);
+        if has_members
+            || removed
+                .iter()
+                .any(|entry| entry.cell.is_marker() || matches!(entry.cell, Cell::Count(_)))
+        {
+            Editor {
+                change: &Self::default(),
+                state,
+                minter,
+                upto: context.stamp,
+                since: Stamp::default(),
+            }
+            .add_marker(None, removed, context.stamp);
         }
     }
 
@@ -390,7 +395,7 @@ impl Editor<'_, '_> {
                 self.state.take_entries(|entry| entry.cell.is_marker() && entry.slot.is_none()),
             );
             // Entries above the floor stay.
-            self.add_marker(None, removed, None, Stamp::default());
+            self.add_marker(None, removed, Stamp::default());
         }
     }
 
@@ -442,7 +447,7 @@ impl Editor<'_, '_> {
         let needs_marker =
             |entry: &Entry| is_head || matches!(entry.cell, Cell::Count(_) | Cell::Cleared { .. });
         if removed.iter().any(needs_marker) {
-            self.add_marker(slot.cloned(), removed, None, self.upto);
+            self.add_marker(slot.cloned(), removed, self.upto);
         }
     }
 
@@ -461,15 +466,9 @@ impl Editor<'_, '_> {
         }
     }
 
-    /// Adds a delete marker for the `removed` entries and an `extra` step, merging in any removed markers.
-    fn add_marker(
-        &mut self,
-        slot: Slot,
-        removed: Vec<Entry>,
-        extra: Option<CounterStep>,
-        mut up_to: Stamp,
-    ) {
-        let mut steps = Vec::from_iter(extra.map(|step| (step, self.minter.stamp)));
+    /// Adds a delete marker for the `removed` entries, merging in any markers among them.
+    fn add_marker(&mut self, slot: Slot, removed: Vec<Entry>, mut up_to: Stamp) {
+        let mut steps = Vec::new();
         for entry in removed {
             match entry.cell {
                 Cell::Count(step) => steps.push((step, self.minter.stamp)),

@@ -11,18 +11,13 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::object::{Amount, Cell, CounterStep, Entry, ObjectState, Writer};
+use crate::object::{Cell, CounterStep, Entry, ObjectState, Writer};
 use crate::time::Stamp;
 use crate::version::Dot;
 
 /// Run ids within this distance are assumed to belong to the same actor and slot. The probability of a false
 /// match is 2^-41.
 const MAX_SUCCESSOR_DISTANCE: u64 = 1 << 22;
-
-/// Stands in a marker for the steps that a write's context covered, but its replica had not received. It has
-/// the form of a client's step, so it is kept as long as one, also by older nodes.
-pub(super) const UNKNOWN_STEPS: CounterStep =
-    CounterStep { writer: Writer::Client, run: 0, sequence: 0, total: Amount::ZERO };
 
 /// The id of the node run that begins with `dot`. For a given actor and slot, ids increase from a
 /// pseudorandom base.

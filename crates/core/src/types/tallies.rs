@@ -1,9 +1,10 @@
 //! Refuses a client's tally if the counter may already have counted, or deleted, part of its total without a
-//! record of that (rule 24).
+//! record of that (rule 24). Also refuses the writes that would cause that.
 
 use std::time::Duration;
 
 use super::{Change, DEDUP_RETENTION, Edit, RETRY_WINDOW, TypeError, runs};
+use crate::object::context::Context;
 use crate::object::{Cell, CounterStep, ObjectState, Writer};
 use crate::time::{Stamp, WallTime};
 
@@ -46,19 +47,38 @@ fn may_count_twice(state: &ObjectState, step: &CounterStep, since: WallTime) -> 
     let mut registers =
         state.entries().iter().filter(|entry| matches!(entry.cell, Cell::Register(_)));
     let mut markers = state.entries().iter().filter(|entry| entry.cell.is_marker());
-    let mut blind_deletes =
-        runs::deleted(state).filter(|(step, _)| *step == runs::UNKNOWN_STEPS).map(|(_, at)| *at);
+    let is_counting = runs::steps_in(state.entries()).any(|other| other.run == step.run);
     match last_sequence(state, step.run) {
-        // A first increment is usually new, so only one that is older than the counter or the delete is refused.
+        // A first increment is usually new. It can only repeat one from a backup if it is clearly older than
+        // the counter.
         0 if step.sequence <= 1 => {
-            let is_restored = markers.next().is_none()
-                && registers.any(|entry| entry.stamp.wall() > since.after(MAX_SKEW));
-            is_restored || blind_deletes.any(|at| at.wall() > since)
+            markers.next().is_none()
+                && registers.any(|entry| entry.stamp.wall() > since.after(MAX_SKEW))
         }
         // For example, a restore sets the counter to 40 and knows no runs. The writer's next total, 41, would
         // make it 81. A delete of the restored value can't record the run either.
-        0 => registers.chain(markers).any(|entry| may_be_later(entry.stamp)),
-        // For example, a delete has seen the total 60 but recorded 50. The next total, 61, would count as 11.
-        last => last.saturating_add(1) < step.sequence && blind_deletes.any(may_be_later),
+        0 if registers.chain(markers).any(|entry| may_be_later(entry.stamp)) => true,
+        // With last-write-wins, a put discards the steps that its replica had not received.
+        last => {
+            !is_counting
+                && last.saturating_add(1) < step.sequence
+                && state.overwritten_up_to().is_some_and(may_be_later)
+        }
     }
+}
+
+/// Refuses a plain write that may remove runs which this replica has not received. Its marker couldn't record
+/// their totals, so a writer that continues would bring them back.
+pub(crate) fn check_overwrite(
+    state: &ObjectState,
+    context: &Context,
+    wall: WallTime,
+) -> Result<(), TypeError> {
+    // The runs of an older context have ended, and its writes may have been collected everywhere.
+    let is_recent = context.is_typed && context.stamp.wall().after(DEDUP_RETENTION) > wall;
+    let is_collection = || state.entries().iter().any(|entry| matches!(entry.cell, Cell::Head(_)));
+    if is_recent && !state.vector().includes(&context.vector) && !is_collection() {
+        return Err(TypeError::Unsure);
+    }
+    Ok(())
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use stator_core::membership::admin::AdminRequest;
+use stator_core::object::context::SealedContext;
 use stator_core::object::{Metadata, ObjectKey, Value};
 use stator_core::protocol::request::Precedence;
 use stator_core::quorum::{Level, QuorumOptions};
@@ -211,60 +212,83 @@ fn busy_counter_state_stays_bounded() {
     });
 }
 
-/// The write's context covers the total 60, but its replica has received at most the total 50.
-fn write_with_context_at_stale_replica(bucket: &'static str, is_put: bool, has_first_step: bool) {
-    run_drill(5, 1, move |drill| {
-        let key = key(bucket, "quota");
-        let nodes = drill.nodes_for(&key);
-        if has_first_step {
-            drill.update(nodes[0], &key, tally(drill, 1, 50), Expiry::Never);
-            drill.wait(1);
+/// Deletes a key, or overwrites it with 0, through one replica.
+fn overwrite(
+    drill: &mut Drill,
+    node: usize,
+    key: &ObjectKey,
+    context: Option<SealedContext>,
+    is_put: bool,
+) -> bool {
+    let (key, quorum) =
+        (key.clone(), QuorumOptions { w: Some(Level::Count(1)), ..QuorumOptions::default() });
+    let write = async move |db: Db<'_>| {
+        let db = db.with_quorum(quorum);
+        if is_put {
+            let value = Value { bytes: "0".into(), metadata: Metadata::default() };
+            db.put(Put {
+                key,
+                context,
+                value,
+                expiry: Expiry::Never,
+                precedence: Precedence::Newest,
+            })
+            .await
+        } else {
+            db.delete(key, context).await
         }
-        drill.split(&nodes[2..], 40);
-        drill.wait(25);
-        let next = Mutation::Update(tally(drill, 3, 61), Expiry::Never);
-        let with_id = Update::Tally(Tally {
-            writer: 8,
-            sequence: 1,
-            total: 5.into(),
-            since: drill.in_seconds(0),
+    };
+    drill.call(node, write).is_ok()
+}
+
+/// The context covers the total 60, but node 2 has received only the total 50.
+#[test]
+fn stale_replica_does_not_resurrect_total() {
+    for (bucket, is_put) in
+        [("default", false), ("default", true), ("redis.1", false), ("redis.1", true)]
+    {
+        run_drill(3, 1, |drill| {
+            let key = key(bucket, "quota");
+            drill.update(0, &key, tally(drill, 1, 50), Expiry::Never);
+            drill.wait(1);
+            drill.kill(&[2]);
+            drill.wait(1);
+            let second = tally(drill, 2, 60);
+            drill.update(0, &key, second.clone(), Expiry::Never);
+            let name = key.clone();
+            let context =
+                drill.call(0, async move |db| db.get(&name).await).expect("found").context;
+            drill.split(&[2], 20);
+            drill.start(&[2]);
+            drill.wait(15);
+            assert!(
+                !overwrite(drill, 2, &key, context.clone(), is_put),
+                "it can't record the total"
+            );
+            drill.wait(7);
+            assert!(overwrite(drill, 2, &key, context, is_put), "a read repairs it");
+            drill.wait(5);
+            drill.update(0, &key, second, Expiry::Never);
+            drill.update(0, &key, tally(drill, 3, 61), Expiry::Never);
+            assert_eq!(drill.get(0, &key).as_deref(), Ok("1"), "{bucket} {is_put}");
         });
-        drill.update(nodes[0], &key, with_id.clone(), Expiry::Never);
-        drill.wait(3);
-        drill.update(nodes[0], &key, tally(drill, 2, 60), Expiry::Never);
-        let name = key.clone();
-        let read = drill.call(nodes[0], async move |db| db.get(&name).await).expect("found");
-        let (name, quorum) =
-            (key.clone(), QuorumOptions { w: Some(Level::Count(1)), ..QuorumOptions::default() });
-        let write = async move |db: Db<'_>| {
-            let db = db.with_quorum(quorum);
-            if is_put {
-                let value = Value { bytes: "0".into(), metadata: Metadata::default() };
-                let (expiry, precedence) = (Expiry::Never, Precedence::Newest);
-                db.put(Put { key: name, context: read.context, value, expiry, precedence })
-                    .await
-                    .map(drop)
-            } else {
-                db.delete(name, read.context).await.map(drop)
-            }
-        };
-        drill.call(nodes[2], write).expect("written");
-        drill.wait(200);
-        assert!(drill.write(nodes[0], &key, next).is_err(), "{bucket} {is_put} {has_first_step}");
-        assert!(drill.write(nodes[0], &key, Mutation::Update(with_id, Expiry::Never)).is_err());
-        drill.update(nodes[0], &key, add(1), Expiry::Never);
-        assert_eq!(drill.get(nodes[0], &key).as_deref(), Ok("1"));
-    });
+    }
 }
 
 #[test]
-fn stale_replica_does_not_resurrect_total() {
-    for bucket in ["default", "redis.1"] {
-        for (is_put, has_first_step) in [(false, false), (false, true), (true, false), (true, true)]
-        {
-            write_with_context_at_stale_replica(bucket, is_put, has_first_step);
-        }
-    }
+fn blind_put_at_stale_replica_does_not_resurrect_total() {
+    run_drill(3, 1, |drill| {
+        let key = key("redis.1", "quota");
+        drill.split(&[2], 30);
+        drill.wait(10);
+        let next = Mutation::Update(tally(drill, 2, 61), Expiry::Never);
+        drill.update(0, &key, tally(drill, 1, 60), Expiry::Never);
+        drill.wait(5);
+        assert!(overwrite(drill, 2, &key, None, true));
+        drill.wait(60);
+        assert!(drill.write(0, &key, next).is_err());
+        assert_eq!(drill.get(0, &key).as_deref(), Ok("0"));
+    });
 }
 
 #[test]
