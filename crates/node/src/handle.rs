@@ -144,6 +144,12 @@ impl NodeHandle {
         self.shared.me.is_restricted.load(Ordering::SeqCst)
     }
 
+    /// Whether the node has a ring, but is no member of it. It may still forward requests.
+    #[inline]
+    pub fn is_outside_ring(&self) -> bool {
+        self.shared.me.is_outside_ring.load(Ordering::Relaxed)
+    }
+
     /// Checks a client's write against the bucket limit, since writing to a new bucket creates it.
     pub fn admit_bucket(&self, bucket: &BucketName) -> Result<(), Denied> {
         let Shared { me, bucket_limit, .. } = &*self.shared;

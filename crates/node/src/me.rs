@@ -47,6 +47,8 @@ pub(crate) struct Me {
     pub(crate) view: ArcSwap<View>,
     /// Whether `view` has users or limits. Cached, since each request checks it several times.
     pub(crate) is_restricted: AtomicBool,
+    /// Whether `view` has a ring that this node isn't in. Cached likewise.
+    pub(crate) is_outside_ring: AtomicBool,
     /// Why the node is not participating in its cluster, if applicable.
     pub(crate) join_status: JoinStatus,
     pub(crate) failure: Failure,
@@ -88,6 +90,8 @@ impl Me {
         // its view requires.
         let is_restricted = view.access.is_restricted();
         self.is_restricted.fetch_or(is_restricted, Ordering::SeqCst);
+        let is_outside_ring = view.ring.is_some() && view.ring_as_member().is_none();
+        self.is_outside_ring.store(is_outside_ring, Ordering::Relaxed);
         self.view.store(view);
         self.is_restricted.store(is_restricted, Ordering::SeqCst);
     }

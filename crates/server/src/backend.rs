@@ -107,6 +107,11 @@ pub trait Backend: Send + Sync + 'static {
         self.view().access.is_restricted()
     }
 
+    /// Whether the node has a ring, but is no member of it.
+    fn is_outside_ring(&self) -> bool {
+        false
+    }
+
     fn readiness(&self) -> Readiness;
 
     fn service_level(&self) -> ServiceLevel {

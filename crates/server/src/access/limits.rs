@@ -21,6 +21,10 @@ use super::rate_limit::{Demand, Priority};
 use crate::freeze::Arrival;
 use crate::memory::Memory;
 
+/// A node that has left refuses requests for this long after a start or a freeze, unless it knows users. A restore
+/// doesn't wait for such a node, so the cluster may have got its first users meanwhile.
+const CATCH_UP_TIME: Duration = Duration::from_secs(5);
+
 /// The number of requests to charge to each bucket for a batch.
 pub(crate) type RequestCounts = BTreeMap<BucketName, u32>;
 
@@ -77,6 +81,12 @@ impl Admission {
 
     /// Executes an operation, subject to the client's permissions and limits.
     pub(crate) async fn request(&self, operation: Operation, timeout: Duration) -> ClientResult {
+        if self.client.node.is_outside_ring()
+            && !self.client.is_enforced()
+            && self.arrival.follows_freeze(CATCH_UP_TIME)
+        {
+            return Err(RequestError::NotMember);
+        }
         if self.client.node.is_restricted() {
             Box::pin(self.check(&operation)).await.map_err(Box::new)?;
         }

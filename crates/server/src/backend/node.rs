@@ -87,6 +87,10 @@ impl Backend for NodeHandle {
         NodeHandle::is_restricted(self)
     }
 
+    fn is_outside_ring(&self) -> bool {
+        NodeHandle::is_outside_ring(self)
+    }
+
     fn readiness(&self) -> Readiness {
         NodeHandle::readiness(self)
     }

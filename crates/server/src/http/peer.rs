@@ -45,6 +45,10 @@ pub(super) async fn call<T>(
         MemberState::Removed => return Err("it was removed".to_owned()),
         MemberState::Up | MemberState::Joining | MemberState::Leaving => {}
     }
+    // A node that has left may not know the users, so it can't check who is asking.
+    if api.backend.view().ring_as_member().is_none() && scope != PeerScope::Status {
+        return Err("this node is not a member".to_owned());
+    }
     if address.is_empty() {
         return Err("its HTTP address is not known".to_owned());
     }
