@@ -71,6 +71,7 @@ impl Entry {
                 .collect(),
             is_pending: contents().any(|content| find(content).is_none()),
             is_deleting: false,
+            is_sent: false,
             expires_at: last_expiry(source),
         }
     }
@@ -81,12 +82,10 @@ impl Entry {
     }
 
     /// The entry while `values` are being written, or `None` if the key needs none. The write may never happen,
-    /// so an earlier copy of the key stays on record. Or it may happen unnoticed: if the target `is_in_use`, the
-    /// application may then delete it, so the values count as copied.
+    /// so an earlier copy of the key stays on record.
     pub(super) fn with_intent(
         entry: Option<&Self>,
         values: &[StoredValue],
-        is_in_use: bool,
         now: SystemTime,
     ) -> Option<Self> {
         let mut entry = entry.cloned().or_else(|| (!values.is_empty()).then(Self::default))?;
@@ -95,20 +94,33 @@ impl Entry {
         let is_recognisable = |value: &&StoredValue| !was_copied || !may_have_counter(value);
         entry.written.extend(values.iter().filter(is_recognisable).map(content_hash));
         entry.is_pending = true;
-        entry.is_deleting = values.is_empty() || entry.is_deleting && !is_in_use;
-        if was_copied || is_in_use {
+        entry.is_deleting |= values.is_empty();
+        if was_copied {
             entry.expires_at = entry.expires_at.max(last_expiry(values));
         }
         Some(entry)
     }
 
+    /// The intent once its write of `values` is sent. If the target `is_in_use`, the application may see and delete
+    /// them, even if the copy never learns the outcome. So they count as copied.
+    pub(super) fn with_write_sent(mut self, values: &[StoredValue], is_in_use: bool) -> Self {
+        self.is_sent |= !values.is_empty();
+        if is_in_use && !values.is_empty() {
+            (self.expires_at, self.is_deleting) = (self.expires_at.max(last_expiry(values)), false);
+        }
+        self
+    }
+
     /// The entry once applications may use the target, if a write of the key has an unknown outcome.
     pub(super) fn assume_copied(&self) -> Option<Self> {
-        (self.is_pending && !self.written.is_empty()).then(|| Self {
-            expires_at: u64::MAX,
-            is_deleting: false,
-            ..self.clone()
-        })
+        self.is_sent.then(|| Self { expires_at: u64::MAX, is_deleting: false, ..self.clone() })
+    }
+
+    /// Whether a collection was read back incomplete, although the copy has written all of it.
+    pub(super) fn is_incomplete(&self, source: &[StoredValue], now: SystemTime) -> bool {
+        self.is_pending
+            && self.is_live(now)
+            && matches!(source, [value] if is_typed(value) && !may_have_counter(value))
     }
 
     /// Makes any state of the source count as new.

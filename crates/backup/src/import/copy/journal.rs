@@ -39,6 +39,9 @@ pub(super) struct Entry {
     /// Whether one of the pending writes is a delete, so that an empty target may be the copy's own work.
     #[serde(default)]
     pub(super) is_deleting: bool,
+    /// Whether one of the pending writes has been sent, and may have been applied.
+    #[serde(default)]
+    pub(super) is_sent: bool,
     /// When the last of the copied values expires, in seconds since 1970; 0 if there are none.
     pub(super) expires_at: u64,
 }
@@ -195,6 +198,13 @@ impl Journal {
         self.record_count += 1;
         self.apply(record);
         Ok(())
+    }
+
+    /// Like [`Self::set`], but the entry survives if the process is killed next.
+    pub(super) fn set_now(&mut self, key: &[u8], entry: Entry) -> Result<(), Failure> {
+        self.set(key, Some(entry))?;
+        let Some((path, file)) = &mut self.file else { return Ok(()) };
+        file.flush().map_err(|error| io_failure(path, &error))
     }
 
     /// Makes the checkpoint and all entries durable.

@@ -1,6 +1,6 @@
 //! One run of a copy: reads the source's changes, applies them in batches, and keeps the journal.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
 use std::time::SystemTime;
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use stator_client::human::{counted, name_list};
 use stator_client::{
-    BucketDocument, ChangeEvent, ChangesQuery, Client, ClientError, KeysQuery, ObjectName,
+    BucketDocument, ChangeEvent, ChangesQuery, Client, ClientError, KeysQuery, ObjectName, Outcome,
     RingClient, RingOptions, Since, StoredValue, Tokens,
 };
 use stator_tool::failure::Failure;
@@ -20,6 +20,7 @@ use super::journal::{Entry, Hash, Header, Journal, hash};
 use super::repairs;
 use super::tokens::TokenCopy;
 use super::writer::{KeyChange, Writer};
+use crate::collection::{PART_BYTES, is_typed};
 use crate::import::store::{Buckets, Store, StoreError, is_denied};
 use crate::import::totals::Totals;
 use crate::progress::Progress;
@@ -204,9 +205,7 @@ impl<'a, P: Progress> Session<'a, P> {
         if let Some(tokens) = self.tokens.as_mut().filter(|_| is_thorough) {
             tokens.raise_above_all(&self.copy.client, self.progress).await?;
         }
-        if self.copy.follow || self.totals.failed == 0 {
-            self.journal.mark_in_use()?;
-        }
+        self.journal.mark_in_use()?;
         Ok(Ok(()))
     }
 
@@ -347,13 +346,7 @@ impl<'a, P: Progress> Session<'a, P> {
                 self.journal.get(&key).cloned(),
             );
             Ok::<_, ClientError>((
-                KeyChange {
-                    key,
-                    object,
-                    fence: tokens.fence,
-                    entry,
-                    is_write_sent: Cell::new(false),
-                },
+                KeyChange { key, object, fence: tokens.fence, entry },
                 tokens.version,
             ))
         };
@@ -363,10 +356,9 @@ impl<'a, P: Progress> Session<'a, P> {
             tokens.max_version = versions.into_iter().fold(tokens.max_version, u64::max);
             tokens.raise_above_seen(&copy.client).await;
         }
-        let is_in_use = self.journal.checkpoint.is_in_use;
         for change in &changes {
             let (entry, values) = (change.entry.as_ref(), &change.object.values);
-            if let Some(intent) = Entry::with_intent(entry, values, is_in_use, SystemTime::now()) {
+            if let Some(intent) = Entry::with_intent(entry, values, SystemTime::now()) {
                 self.journal.set(&change.key, Some(intent))?;
             }
         }
@@ -380,28 +372,19 @@ impl<'a, P: Progress> Session<'a, P> {
             return Ok(());
         }
         let changes = self.prepare_batch().await?;
-        let result = self.apply(&changes).await;
-        // Withdraw the intents that had no effect, or the next run would have to name their keys.
-        for change in changes.iter().filter(|change| !change.is_write_sent.get()) {
-            if self.journal.get(&change.key).is_some_and(|entry| entry.is_pending) {
-                self.journal.set(&change.key, change.entry.clone())?;
-            }
-        }
-        result
-    }
-
-    async fn apply(&mut self, changes: &[KeyChange]) -> Result<(), Failure> {
         let Self { copy, totals, progress, writer, journal, failed, .. } = self;
-        let mut results = stream::iter(changes)
-            .map(async |change| (writer.apply(change).await, change))
+        let journal = RefCell::new(journal);
+        let mut results = stream::iter(&changes)
+            .map(async |change| (apply(writer, &journal, change).await, change))
             .buffer_unordered(copy.jobs);
         while let Some((result, change)) = results.next().await {
             totals.read += 1;
             progress.advance(1);
             let had_failed = failed.remove(&hash(&[&change.key]));
             totals.failed -= u64::from(had_failed);
-            let failure = match result {
+            let failure = match result? {
                 Ok((decision, entry)) => {
+                    let mut journal = journal.borrow_mut();
                     journal.set(&change.key, entry)?;
                     journal.checkpoint.has_earlier_copy |= change.entry.is_none()
                         && !change.object.values.is_empty()
@@ -433,6 +416,44 @@ impl<'a, P: Progress> Session<'a, P> {
         }
         Ok(())
     }
+}
+
+/// Applies one change, and notes in the journal whether its write may have happened. The outer error is the
+/// journal's.
+async fn apply(
+    writer: &Writer,
+    journal: &RefCell<&mut Journal>,
+    change: &KeyChange,
+) -> Result<Result<(Decision, Option<Entry>), ClientError>, Failure> {
+    let (key, values, is_in_use) =
+        (&change.key, &change.object.values, journal.borrow().checkpoint.is_in_use);
+    let plan = match writer.plan(change).await {
+        Ok(plan) => plan,
+        Err(error) => return Ok(Err(error)),
+    };
+    if plan.writes() {
+        let intent = journal.borrow().get(key).cloned();
+        if let Some(intent) = intent.clone() {
+            journal.borrow_mut().set_now(key, intent.with_write_sent(values, is_in_use))?;
+        }
+        match writer.execute(change, &plan).await {
+            Ok(true) => {}
+            Ok(false) => return Ok(Ok((Decision::Conflict, change.entry.clone()))),
+            Err(error) => {
+                // Siblings and collections take several requests, so a refusal may follow a success.
+                if error.outcome() == Outcome::Refused && is_one_request(values) {
+                    journal.borrow_mut().set(key, intent)?;
+                }
+                return Ok(Err(error));
+            }
+        }
+    }
+    Ok(writer.finish(change, plan, is_in_use).await)
+}
+
+fn is_one_request(values: &[StoredValue]) -> bool {
+    values.len() <= 1
+        && values.iter().all(|value| !is_typed(value) || value.value.len() <= PART_BYTES)
 }
 
 /// Counts a key's outcome, unless it is a conflict.

@@ -1,6 +1,5 @@
 //! Applies one key's state to the target.
 
-use std::cell::Cell;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -26,7 +25,6 @@ pub(super) struct KeyChange {
     /// The source's fence, or 0.
     pub(super) fence: u64,
     pub(super) entry: Option<Entry>,
-    pub(super) is_write_sent: Cell<bool>,
 }
 
 pub(super) struct Writer {
@@ -41,48 +39,72 @@ pub(super) struct Writer {
     pub(super) overwrite: bool,
 }
 
+/// A decision, and the target's state that it rests on.
+pub(super) struct Plan {
+    decision: Decision,
+    existing: StoredObject,
+    needs_fence: bool,
+}
+
+impl Plan {
+    pub(super) fn writes(&self) -> bool {
+        match self.decision {
+            Decision::Replace | Decision::Delete => true,
+            Decision::Equal => self.needs_fence,
+            Decision::Keep | Decision::Conflict | Decision::FenceBlocked => false,
+        }
+    }
+}
+
 impl Writer {
-    /// Returns the decision, and the key's new entry.
-    pub(super) async fn apply(
-        &self,
-        change: &KeyChange,
-    ) -> Result<(Decision, Option<Entry>), ClientError> {
-        let (name, values) =
-            (ObjectName { bucket: &self.bucket, key: &change.key }, &change.object.values);
-        let mut existing = self.read(name).await?;
-        let decision = decide(
-            change.entry.as_ref(),
-            values,
-            &existing.values,
-            self.overwrite,
-            SystemTime::now(),
-        );
+    pub(super) async fn plan(&self, change: &KeyChange) -> Result<Plan, ClientError> {
+        let name = ObjectName { bucket: &self.bucket, key: &change.key };
+        let existing = self.read(name).await?;
+        let (entry, values) = (change.entry.as_ref(), &change.object.values);
+        let decision = decide(entry, values, &existing.values, self.overwrite, SystemTime::now());
         let needs_fence = change.fence > 0
             && files::retry(|| self.client.tokens(name)).await?.fence < change.fence;
-        if matches!(decision, Decision::Keep | Decision::Conflict) {
-            return Ok((
-                if needs_fence && decision == Decision::Keep {
-                    Decision::FenceBlocked
-                } else {
-                    decision
-                },
-                change.entry.clone(),
-            ));
+        let decision = if needs_fence && decision == Decision::Keep {
+            Decision::FenceBlocked
+        } else {
+            decision
+        };
+        Ok(Plan { decision, existing, needs_fence })
+    }
+
+    /// Returns `false` if the key is strong, and has changed since the plan.
+    pub(super) async fn execute(
+        &self,
+        change: &KeyChange,
+        plan: &Plan,
+    ) -> Result<bool, ClientError> {
+        let name = ObjectName { bucket: &self.bucket, key: &change.key };
+        self.write(name, &change.object, &plan.existing, plan.needs_fence.then_some(change.fence))
+            .await
+    }
+
+    /// Returns the decision of an executed plan, and the key's new entry.
+    pub(super) async fn finish(
+        &self,
+        change: &KeyChange,
+        plan: Plan,
+        is_in_use: bool,
+    ) -> Result<(Decision, Option<Entry>), ClientError> {
+        if !plan.writes() && plan.decision != Decision::Equal {
+            return Ok((plan.decision, change.entry.clone()));
         }
-        if decision != Decision::Equal || needs_fence {
-            change.is_write_sent.set(true);
-            if !self
-                .write(name, &change.object, &existing, needs_fence.then_some(change.fence))
-                .await?
-            {
-                return Ok((Decision::Conflict, change.entry.clone()));
-            }
-            if !values.is_empty() {
-                existing = self.read(name).await?;
-            }
-        }
+        let (name, values) =
+            (ObjectName { bucket: &self.bucket, key: &change.key }, &change.object.values);
+        let stored = if plan.writes() && !values.is_empty() {
+            self.read(name).await?
+        } else {
+            plan.existing
+        };
         // A deleted key keeps an entry: its delete may come again, after the application has reused the key.
-        Ok((decision, Some(Entry::new(values, &existing.values))))
+        let entry = Entry::new(values, &stored.values);
+        // The application may have deleted a collection between two of the copy's requests, leaving only the later members.
+        let is_damaged = is_in_use && entry.is_incomplete(values, SystemTime::now());
+        Ok((if is_damaged { Decision::Conflict } else { plan.decision }, Some(entry)))
     }
 
     async fn read(&self, name: ObjectName<'_>) -> Result<StoredObject, ClientError> {

@@ -56,8 +56,7 @@ fn typed_values_are_finished_but_not_adopted() {
     );
 
     let whole = typed(r#"["a","b"]"#);
-    let interrupted =
-        Entry::with_intent(None, &whole, false, UNIX_EPOCH).expect("there is a value");
+    let interrupted = Entry::with_intent(None, &whole, UNIX_EPOCH).expect("there is a value");
     assert_eq!(decide(&interrupted, &whole, r#"["a"]"#), Decision::Replace);
     assert_eq!(decide(&interrupted, &whole, r#"["a","c"]"#), Decision::Conflict);
     assert_eq!(decide(&interrupted, &[], r#"["a"]"#), Decision::Conflict);
@@ -70,10 +69,10 @@ fn typed_values_are_finished_but_not_adopted() {
     ] {
         let copied = Entry::new(&typed(first), &typed(first));
         let interrupted =
-            Entry::with_intent(Some(&copied), &typed(second), false, UNIX_EPOCH).expect("an entry");
+            Entry::with_intent(Some(&copied), &typed(second), UNIX_EPOCH).expect("an entry");
         assert_eq!(decide(&interrupted, &typed(second), target), Decision::Conflict, "{target}");
         assert_eq!(decide(&interrupted, &typed(second), first), Decision::Replace, "{first}");
-        let deleting = Entry::with_intent(Some(&copied), &[], false, UNIX_EPOCH).expect("an entry");
+        let deleting = Entry::with_intent(Some(&copied), &[], UNIX_EPOCH).expect("an entry");
         assert_eq!(decide(&deleting, &typed(second), target), Decision::Conflict, "{target}");
     }
 }
@@ -85,7 +84,7 @@ fn interrupted_renewal_does_not_hide_delete() {
         |seconds| [StoredValue { expiry: Expiry::At(at(seconds)), ..StoredValue::default() }];
     let copied = Entry::new(&session(10), &session(10));
     let decide_later = |interrupted_at| {
-        let entry = Entry::with_intent(Some(&copied), &session(3_600), false, at(interrupted_at));
+        let entry = Entry::with_intent(Some(&copied), &session(3_600), at(interrupted_at));
         decide(entry.as_ref(), &session(3_600), &[], false, at(30))
     };
     assert_eq!([decide_later(5), decide_later(20)], [Decision::Conflict, Decision::Replace]);
@@ -99,6 +98,8 @@ enum Step {
     DeleteTarget,
     Copy,
     DieBeforeWrite,
+    /// The write is sent, but never applied.
+    LoseWrite,
     DieAfterWrite,
     /// A new run, which may find the target empty.
     Resume,
@@ -127,7 +128,9 @@ impl Model {
             Step::DeleteSource => (self.source, self.was_copied) = (Vec::new(), false),
             Step::PutTarget => self.target = values(&format!("application{now}@{now}")),
             Step::DeleteTarget => self.target.clear(),
-            Step::Copy | Step::DieBeforeWrite | Step::DieAfterWrite => self.copy(step),
+            Step::Copy | Step::DieBeforeWrite | Step::LoseWrite | Step::DieAfterWrite => {
+                self.copy(step)
+            }
             Step::Resume if self.target.is_empty() => {
                 self.entry = self.entry.take().map(Entry::without_source);
             }
@@ -146,8 +149,7 @@ impl Model {
 
     fn copy(&mut self, step: Step) {
         let (history, old_entry) = (&self.history, self.entry.clone());
-        self.entry =
-            Entry::with_intent(old_entry.as_ref(), &self.source, self.is_in_use, UNIX_EPOCH);
+        self.entry = Entry::with_intent(old_entry.as_ref(), &self.source, UNIX_EPOCH);
         if step == Step::DieBeforeWrite {
             return;
         }
@@ -159,6 +161,11 @@ impl Model {
                 !self.was_copied || !self.target.is_empty(),
                 "a delete was undone: {history:?}"
             );
+            self.entry =
+                self.entry.take().map(|entry| entry.with_write_sent(&self.source, self.is_in_use));
+            if step == Step::LoseWrite {
+                return;
+            }
             let written_at = Some(format!("copied at {}", history.len()));
             let write = |value: &StoredValue| StoredValue {
                 written_at: written_at.clone(),
@@ -172,7 +179,7 @@ impl Model {
             .any(|step| matches!(step, Step::PutTarget | Step::DeleteTarget | Step::LoseJournal));
         // A crash leaves it open whether an application has deleted the key.
         let has_crashed =
-            history.iter().any(|step| matches!(step, Step::DieBeforeWrite | Step::DieAfterWrite));
+            history.iter().any(|step| matches!(step, Step::LoseWrite | Step::DieAfterWrite));
         let is_undisturbed =
             is_undisturbed && !(self.is_in_use && has_crashed && self.target.is_empty());
         let is_applied = !matches!(decision, Decision::Keep | Decision::Conflict);
@@ -194,6 +201,7 @@ impl Model {
             DeleteTarget,
             Copy,
             DieBeforeWrite,
+            LoseWrite,
             DieAfterWrite,
             Resume,
             LoseJournal,
