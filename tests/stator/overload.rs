@@ -135,7 +135,7 @@ fn burst_of_large_gets_loses_no_response() {
         node.send(&Request::get(format!("/v1/locate/large/{key}"))).json()["primaries"][0]["name"]
             != node.name.as_str()
     };
-    let key = (0..).find(is_remote).expect("both nodes own keys");
+    let key = (0..1_000).find(is_remote).expect("both nodes own keys");
     let path = format!("/v1/kv/large/{key}?timeout=10s&quorum=strict");
     assert_eq!(node.send(&Request::put(&path, vec![7; 1 << 20])).status, 204);
     let barrier = Barrier::new(CLIENTS);

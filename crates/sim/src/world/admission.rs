@@ -49,7 +49,7 @@ impl World {
                     self.step_admitted(process, shard, Input::Client(request), None);
                 }
                 Some(Verdict::Refuse(request, error)) => {
-                    self.resume_task(request.id.0, Some(Err(error)))
+                    self.resume_task(request.id.0, Some(Err(error)));
                 }
                 None => return,
             }
