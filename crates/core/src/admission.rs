@@ -12,12 +12,14 @@
 //!
 //! Invariant: each accepted operation gets exactly one [`Verdict`], and a refused one was never started.
 
+mod batch;
 mod concurrency;
 mod shedder;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use self::batch::BatchLimit;
 use self::concurrency::ConcurrencyLimit;
 use self::shedder::Shedder;
 use crate::protocol::request::{ClientResult, NewValue, Operation, RequestError};
@@ -253,6 +255,7 @@ pub struct AdmissionQueue<T> {
     queued: usize,
     in_flight: Load,
     concurrency: ConcurrencyLimit,
+    batch: BatchLimit,
     polled_at: Instant,
     next_sweep_at: Instant,
 }
@@ -269,6 +272,7 @@ impl<T> AdmissionQueue<T> {
             queued: 0,
             in_flight: Load::default(),
             concurrency: ConcurrencyLimit::new(limits.max_requests),
+            batch: BatchLimit::new(),
             polled_at: Instant::default(),
             next_sweep_at: Instant::default(),
         }
@@ -313,7 +317,7 @@ impl<T> AdmissionQueue<T> {
                     shedder::expected_wait(now.since(first.arrived_at), first.ahead, entry.ahead);
                 let max_wait = Duration::from_micros(entry.max_wait_micros());
                 let is_full = entry.ahead >= self.limits.max_requests.max(MIN_LANE_CAPACITY);
-                if shedder.sheds(now, wait, max_wait) || is_full {
+                if shedder.sheds(now, wait, max_wait, entry.ahead) || is_full {
                     return Err(RequestError::Overloaded);
                 }
             }
@@ -332,6 +336,15 @@ impl<T> AdmissionQueue<T> {
             self.users.push(User::new(id));
             self.users.len() - 1
         })
+    }
+
+    /// How many operations the shard should start before it turns to its peers again. Call once per iteration.
+    #[inline]
+    pub fn batch_limit(&mut self, now: Instant) -> usize {
+        let Some(&index) = self.turns.front() else { return self.refused.len() };
+        let fronts = self.users[index].lanes.iter().filter_map(|lane| lane.entries.front());
+        let arrived_at = fronts.map(|entry| entry.arrived_at).min().unwrap_or(now);
+        self.batch.adjust(now.since(arrived_at.max(self.polled_at)))
     }
 
     /// Returns the next verdict, or `None` if all operations must wait. `shard_requests` is the number of

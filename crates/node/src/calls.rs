@@ -237,6 +237,11 @@ impl CallReceiver {
         self.calls.table.lock().admission.wake_at()
     }
 
+    /// The number of requests to take in this iteration.
+    pub(crate) fn batch_limit(&self, now: Instant) -> usize {
+        self.calls.table.lock().admission.batch_limit(now)
+    }
+
     /// Moves up to `max` admitted requests to `batch`, for a shard that has `shard_requests` in progress.
     /// Returns whether more may be ready.
     pub(crate) fn take(

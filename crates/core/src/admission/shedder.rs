@@ -12,6 +12,8 @@ use crate::time::Instant;
 
 /// The allowed wait during overload.
 const TARGET: Duration = Duration::from_millis(50);
+/// A shorter lane is no standing queue, even if a stall has delayed it.
+const MIN_BACKLOG: usize = 32;
 /// Refusals that continue for this long indicate overload.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The overload is over after this long without a refusal.
@@ -31,16 +33,23 @@ pub(super) struct Shedder {
 }
 
 impl Shedder {
-    /// Whether to refuse an arrival that is expected to `wait`, and can afford `max_wait`.
+    /// Whether to refuse an arrival that is expected to `wait` behind `len` others, and can afford `max_wait`.
     #[inline]
-    pub(super) fn sheds(&mut self, now: Instant, wait: Duration, max_wait: Duration) -> bool {
+    pub(super) fn sheds(
+        &mut self,
+        now: Instant,
+        wait: Duration,
+        max_wait: Duration,
+        len: usize,
+    ) -> bool {
         if let Some((first, last)) = self.refusals {
             let max_pause = if self.is_overloaded { CALM_TIME } else { INTERVAL };
             if now.since(last) > max_pause || now.since(first) > MAX_OVERLOAD_TIME {
                 *self = Self::default();
             }
         }
-        if wait <= if self.is_overloaded { max_wait.min(TARGET) } else { max_wait } {
+        let has_backlog = self.is_overloaded && len >= MIN_BACKLOG;
+        if wait <= if has_backlog { max_wait.min(TARGET) } else { max_wait } {
             return false;
         }
         // A request with a very short timeout says nothing about the others.

@@ -140,3 +140,32 @@ fn rival_limits_bursts_but_not_operations_in_flight() {
     rig.now = rig.queue.wake_at().expect("operations wait");
     assert_eq!(rig.poll().len(), MAX_BURST);
 }
+
+#[test]
+fn slow_turns_shrink_the_batch_but_idle_time_does_not() {
+    let mut rig = Rig::new(1_000);
+    let mut turn = |idle_ms, delay_ms| {
+        rig.now = rig.now.after(Duration::from_millis(idle_ms));
+        rig.push(0, Class::Interactive, SMALL, 1);
+        rig.now = rig.now.after(Duration::from_millis(delay_ms));
+        let limit = rig.queue.batch_limit(rig.now);
+        rig.poll();
+        limit
+    };
+    assert_eq!([turn(0, 1), turn(500, 1)], [64, 64]);
+    assert_eq!([turn(0, 50), turn(0, 50), turn(0, 50), turn(0, 1)], [32, 16, 16, 17]);
+}
+
+#[test]
+fn overloaded_lane_sheds_only_a_backlog() {
+    let (mut shedder, millis) = (Shedder::default(), Duration::from_millis);
+    let mut sheds = |at, wait, len| {
+        shedder.sheds(Instant::default().after(millis(at)), millis(wait), millis(1_500), len)
+    };
+    assert!(!sheds(0, 100, 1_000), "a burst waits");
+    assert!([0, 60, 120].into_iter().all(|at| sheds(at, 1_600, 1_000)));
+    assert_eq!(
+        [sheds(130, 100, 1_000), sheds(130, 40, 1_000), sheds(130, 100, 5)],
+        [true, false, false]
+    );
+}

@@ -42,9 +42,6 @@ use stator_core::identity::NodeId;
 const INBOX_CAPACITY: usize = 4096;
 /// The maximum number of events from other threads per iteration, so that they starve no other source.
 const MAX_EVENTS: usize = 1024;
-/// The maximum number of client requests that an iteration starts. Few, so that peers' messages come first, and
-/// excess requests wait in the admission queue rather than unseen in their sockets.
-const MAX_CALLS: usize = 64;
 /// An iteration stops taking calls after running this long. Otherwise a thousand reads could load their
 /// values before the first response is sent.
 const MAX_ITERATION_TIME: Duration = Duration::from_millis(5);
@@ -291,9 +288,12 @@ impl CoreLoop {
 
     fn step_requests(&mut self, iteration: &mut Iteration) {
         let mut batch = std::mem::take(&mut self.requests);
-        for _ in 0..MAX_CALLS / CALL_BATCH_SIZE {
+        let mut remaining = self.receiver.calls.batch_limit(iteration.now.instant);
+        while remaining > 0 {
+            let max = remaining.min(CALL_BATCH_SIZE);
+            remaining -= max;
             let (now, in_progress) = (iteration.now.instant, self.core.request_count());
-            let has_more = self.receiver.calls.take(CALL_BATCH_SIZE, now, in_progress, &mut batch);
+            let has_more = self.receiver.calls.take(max, now, in_progress, &mut batch);
             for request in batch.drain(..) {
                 let (id, loaded_before) = (request.id, self.core.loaded_bytes());
                 self.step(iteration, Input::Client(request));
