@@ -4,7 +4,7 @@
 //! node announces the master that it would name whenever a member, or the node itself, stops serving. A node
 //! without a quorum also disconnects its subscribers, since they would miss other nodes' messages unawares.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -20,6 +20,9 @@ use stator_node::ServiceLevel;
 
 pub(super) const SWITCH_CHANNEL: &str = "+switch-master";
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// A doubted member counts as gone after this many checks in a row. A live one clears the doubt sooner, and a
+/// dead one is declared down only much later.
+const MAX_DOUBTED_CHECKS: u32 = 6;
 /// How many master names, besides the usual ones, are remembered for announcements.
 const MAX_NAMES: usize = 256;
 const MAX_NAME_BYTES: usize = 256;
@@ -76,29 +79,44 @@ impl Failover {
     }
 }
 
+/// For how many checks in a row each peer has been suspected.
+#[derive(Default)]
+struct Suspects(BTreeMap<NodeId, u32>);
+
+impl Suspects {
+    fn update(&mut self, suspected: &BTreeMap<NodeId, Suspicion>) {
+        let checks = |(&node, suspicion): (&NodeId, &Suspicion)| match suspicion {
+            Suspicion::Down => (node, MAX_DOUBTED_CHECKS),
+            Suspicion::Doubted => (node, self.0.get(&node).map_or(1, |n| n.saturating_add(1))),
+        };
+        self.0 = suspected.iter().map(checks).collect();
+    }
+
+    fn is_gone(&self, node: NodeId) -> bool {
+        self.0.get(&node).is_some_and(|&checks| checks >= MAX_DOUBTED_CHECKS)
+    }
+}
+
 /// The members that can serve clients, as far as this node knows.
-fn usable_members(api: &ApiState) -> BTreeSet<NodeId> {
+fn usable_members(api: &ApiState, suspects: &mut Suspects) -> BTreeSet<NodeId> {
     let view = api.backend.view();
-    let is_usable = |node: &NodeId| {
-        if *node == view.me {
-            can_be_master(api)
-        } else {
-            view.suspected.get(node) != Some(&Suspicion::Down)
-        }
-    };
+    suspects.update(&view.suspected);
+    let is_usable =
+        |&node: &NodeId| if node == view.me { can_be_master(api) } else { !suspects.is_gone(node) };
     view.ring.iter().flat_map(|ring| ring.members.keys().copied()).filter(is_usable).collect()
 }
 
 /// Watches the cluster until the API is dropped.
 pub(super) async fn watch(api: Weak<ApiState>) {
     let mut last: Option<(BTreeSet<NodeId>, Topology)> = None;
+    let mut suspects = Suspects::default();
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let Some(api) = api.upgrade() else { return };
         if api.backend.service_level() == ServiceLevel::NoQuorum {
             api.failover.isolation.notify_waiters();
         }
-        let members = usable_members(&api);
+        let members = usable_members(&api, &mut suspects);
         if last.as_ref().is_some_and(|(old_members, _)| *old_members == members) {
             continue;
         }
@@ -110,5 +128,25 @@ pub(super) async fn watch(api: Weak<ApiState>) {
             }
         }
         last = Some((members, topology));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lasting_doubt_moves_clients() {
+        let (peer, mut suspects) = (NodeId::new(1), Suspects::default());
+        let mut check = |suspicion: Option<Suspicion>| {
+            suspects.update(&suspicion.map(|suspicion| (peer, suspicion)).into_iter().collect());
+            suspects.is_gone(peer)
+        };
+        for _ in 0..2 {
+            assert!((1..MAX_DOUBTED_CHECKS).all(|_| !check(Some(Suspicion::Doubted))));
+            assert!(check(Some(Suspicion::Doubted)));
+            assert!(!check(None));
+        }
+        assert!(check(Some(Suspicion::Down)));
     }
 }
