@@ -1,6 +1,6 @@
 //! Formats binary keys, digests and values as text.
 
-use std::fmt::{self, Write};
+use std::fmt;
 
 /// Displays bytes as lowercase hex, two digits each.
 #[derive(Clone, Copy, Debug)]
@@ -9,7 +9,15 @@ pub struct Hex<'a>(pub &'a [u8]);
 impl fmt::Display for Hex<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const DIGITS: &[u8; 16] = b"0123456789abcdef";
-        let mut nibbles = self.0.iter().flat_map(|byte| [byte >> 4, byte & 0x0f]);
-        nibbles.try_for_each(|nibble| f.write_char(DIGITS[usize::from(nibble)].into()))
+        for chunk in self.0.chunks(32) {
+            let mut text = [0; 64];
+            for (pair, byte) in text.chunks_exact_mut(2).zip(chunk) {
+                pair.copy_from_slice(
+                    &[byte >> 4, byte & 0x0f].map(|digit| DIGITS[usize::from(digit)]),
+                );
+            }
+            f.write_str(str::from_utf8(&text[..2 * chunk.len()]).map_err(|_| fmt::Error)?)?;
+        }
+        Ok(())
     }
 }

@@ -113,7 +113,7 @@ fn ack_response(reply: &PutResponse) -> Response {
 /// the bucket's N.
 fn replicas_header(counts: ReplicaCounts, intent: Intent) -> HeaderValue {
     let replicas = documents::Replicas::new(counts, intent);
-    HeaderValue::from_str(&replicas.to_string()).expect("valid header value")
+    headers::formatted(format_args!("{replicas}"))
 }
 
 /// Rejects unsupported preconditions rather than ignoring them. Replicas don't agree on an order of writes,

@@ -102,6 +102,9 @@ pub(super) fn encode_bucket(bucket: &[u8]) -> String {
 
 /// Decodes one layer of percent-encoding.
 pub(super) fn decode(raw: &[u8]) -> Result<Bytes, Problem> {
+    if !raw.contains(&b'%') {
+        return Ok(Bytes::copy_from_slice(raw));
+    }
     let mut decoded = Vec::with_capacity(raw.len());
     let mut rest = raw;
     while let Some((&byte, after)) = rest.split_first() {

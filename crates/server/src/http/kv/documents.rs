@@ -142,7 +142,10 @@ impl fmt::Display for Replicas {
         let present = fields.iter().filter_map(|(name, value)| value.map(|count| (name, count)));
         for (index, (name, count)) in present.enumerate() {
             let separator = if index == 0 { "" } else { "; " };
-            write!(f, "{separator}{name}={count}")?;
+            let mut digits = itoa::Buffer::new();
+            [separator, name, "=", digits.format(count)]
+                .iter()
+                .try_for_each(|part| f.write_str(part))?;
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Reads an object and returns its value, its siblings, or a 404 with the reason.
 
 use axum::body::Body;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, ETAG, IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE,
     LAST_MODIFIED, X_CONTENT_TYPE_OPTIONS,
@@ -38,30 +38,27 @@ fn respond(
     headers: &HeaderMap,
     now: WallTime,
 ) -> HandlerResult {
-    let mut common = common_headers(reply);
     let visible = reply.state.visible(now);
     if visible.versions().values == 0 {
-        return Err(not_found(key, reply).extend_headers(&common));
+        return Err(not_found(key, reply).extend_headers(&common_headers(reply)));
     }
-    common.extend(headers::versions(visible.versions()));
     let format = SiblingFormat::preferred(headers);
     let tag = if key.bucket().is_strong() {
         strong::etag_from_digest(&reply.digest)
     } else {
         headers::etag(&visible.digest(&reply.digest, format.name()))
     };
-    if none_match(headers, &tag) {
-        let mut response = Response::new(Body::empty());
-        *response.status_mut() = StatusCode::NOT_MODIFIED;
-        response.headers_mut().extend(common);
-        response.headers_mut().insert(ETAG, tag);
-        return Ok(response);
-    }
-    let mut response = match visible.single_value() {
-        Some((sibling, value)) => value_response(sibling, value),
-        None => siblings::respond(visible.siblings(), reply, format, now),
+    let mut response = if none_match(headers, &tag) {
+        StatusCode::NOT_MODIFIED.into_response()
+    } else if let Some((sibling, value)) = visible.single_value() {
+        value_response(sibling, value)
+    } else {
+        siblings::respond(visible.siblings(), reply, format, now)
     };
-    response.headers_mut().extend(common);
+    add_common_headers(response.headers_mut(), reply);
+    if let Some((name, value)) = headers::versions(visible.versions()) {
+        response.headers_mut().insert(name, value);
+    }
     response.headers_mut().insert(ETAG, tag);
     Ok(response)
 }
@@ -70,6 +67,11 @@ fn respond(
 /// is sandboxed, since it could otherwise administer the node from the node's own origin.
 pub(super) fn common_headers(reply: &GetResponse) -> HeaderMap {
     let mut common = HeaderMap::new();
+    add_common_headers(&mut common, reply);
+    common
+}
+
+fn add_common_headers(common: &mut HeaderMap, reply: &GetResponse) {
     common.insert(headers::REPLICAS, replicas_header(reply.replicas, Intent::Read));
     if let Some(context) = &reply.context {
         common.insert(headers::CONTEXT, headers::context_value(context));
@@ -77,7 +79,6 @@ pub(super) fn common_headers(reply: &GetResponse) -> HeaderMap {
     common.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     common.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
     common.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    common
 }
 
 fn value_response(sibling: &Sibling, value: &Value) -> Response {

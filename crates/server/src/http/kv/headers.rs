@@ -1,9 +1,10 @@
 //! Request and response headers for objects.
 
 use std::collections::BTreeMap;
+use std::fmt::{self, Write};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use stator_client::human;
@@ -152,9 +153,12 @@ fn ttl(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
     Err(Problem::new(kind::TTL_INVALID, detail))
 }
 
+/// Room for all the headers of a usual response, so that the map needn't grow.
+const RESPONSE_HEADERS: usize = 12;
+
 /// The headers that describe a stored value, for a response or a multipart section.
 pub(in crate::http) fn describe(value: &Value) -> HeaderMap {
-    let mut headers = HeaderMap::new();
+    let mut headers = HeaderMap::with_capacity(RESPONSE_HEADERS);
     let content_type = Some(&value.metadata.content_type).filter(|stored| !stored.is_empty());
     let content_type =
         content_type.and_then(|stored| HeaderValue::from_maybe_shared(stored.clone()).ok());
@@ -178,14 +182,20 @@ pub(in crate::http) fn describe(value: &Value) -> HeaderMap {
 /// Builds the `Stator-Versions` header, if there are multiple versions.
 pub(super) fn versions(versions: VersionCounts) -> Option<(HeaderName, HeaderValue)> {
     let VersionCounts { values, deletions } = versions;
-    let text = format!("values={values}; deletions={deletions}");
-    let value = HeaderValue::from_str(&text).expect("valid header value");
-    (versions.total() > 1).then_some((VERSIONS, value))
+    (versions.total() > 1)
+        .then(|| (VERSIONS, formatted(format_args!("values={values}; deletions={deletions}"))))
 }
 
 /// Builds an entity tag from a digest.
 pub(in crate::http) fn etag(digest: &ObjectDigest) -> HeaderValue {
-    HeaderValue::from_str(&format!("\"{digest}\"")).expect("hex in quotes is a valid header value")
+    formatted(format_args!("\"{digest}\""))
+}
+
+/// Formats a header value that is known to be printable ASCII.
+pub(super) fn formatted(text: fmt::Arguments<'_>) -> HeaderValue {
+    let mut buffer = BytesMut::with_capacity(80);
+    buffer.write_fmt(text).expect("the buffer grows");
+    HeaderValue::from_maybe_shared(buffer.freeze()).expect("the text is printable")
 }
 
 /// Builds a version's entity tag from its dot, which is never reused.
