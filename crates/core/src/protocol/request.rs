@@ -446,7 +446,7 @@ pub enum RequestError {
         max: u32,
     },
     /// The node is overloaded, or has reached its limit of concurrent requests. Nothing was sent.
-    #[error("the node has reached its limit of concurrent requests: try again shortly")]
+    #[error("the node is overloaded: try again shortly")]
     Overloaded,
     /// An API has no memory left for the response. Nothing was written. Never returned by shards.
     #[error("the values of other requests use all the memory reserved for them: try again shortly")]

@@ -129,7 +129,7 @@ impl Model {
             Step::PutTarget => self.target = values(&format!("application{now}@{now}")),
             Step::DeleteTarget => self.target.clear(),
             Step::Copy | Step::DieBeforeWrite | Step::LoseWrite | Step::DieAfterWrite => {
-                self.copy(step)
+                self.copy(step);
             }
             Step::Resume if self.target.is_empty() => {
                 self.entry = self.entry.take().map(Entry::without_source);
