@@ -95,13 +95,13 @@ pub fn serve_with_limits(
         background.spawn(Arc::clone(&server).watch_stalls());
         background.spawn(node::history::run_sampler(Arc::downgrade(&api)));
         let serve = |stream, slot: ConnectionSlot| {
-            let is_spare = slot.is_spare();
-            let serving = Arc::clone(&server).serve(stream, slot, closing.clone());
+            let (server, closing) = (Arc::clone(&server), closing.clone());
             async move {
-                tokio::select! {
-                    biased;
-                    () = serving => {}
-                    () = async { tokio::time::sleep(SPARE_LIFETIME).await }, if is_spare => {}
+                if slot.is_spare() {
+                    let serving = Box::pin(server.serve(stream, slot, closing));
+                    let _ = tokio::time::timeout(SPARE_LIFETIME, serving).await;
+                } else {
+                    server.serve(stream, slot, closing).await;
                 }
             }
         };
@@ -257,11 +257,16 @@ impl Server {
                 // HTTP/2 can send GOAWAY at any time, which also tells the client which requests were
                 // ignored.
                 Version::Http2 => {
-                    drive(self.http2.serve_connection(io, service), tracker.wait_closing()).await
+                    // Boxed, so that HTTP/1 connections don't pay for its size.
+                    Box::pin(drive(
+                        self.http2.serve_connection(io, service),
+                        tracker.wait_closing(),
+                    ))
+                    .await
                 }
                 Version::Http1 => {
-                    let connection = http1.serve_connection(io, service);
-                    drive(connection, tracker.wait_closing_and_idle()).await
+                    drive(http1.serve_connection(io, service), tracker.wait_closing_and_idle())
+                        .await
                 }
             }
         };

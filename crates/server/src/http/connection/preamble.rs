@@ -26,7 +26,9 @@ const MAX_LINE_BYTES: usize = 3 * (64 * 1024 + 1024) + 4096;
 /// How much of a long target stays in the request line.
 const TARGET_PREFIX_LEN: usize = 16;
 
-/// Bytes per read.
+/// Enough for most request lines. Small, since idle connections hold it too.
+const FIRST_READ_SIZE: usize = 1024;
+/// Bytes per later read. A longer line must reserve memory.
 const READ_SIZE: usize = 16 * 1024;
 
 /// The version of HTTP that a connection uses.
@@ -64,7 +66,7 @@ impl Preamble {
         stream: &mut (impl AsyncRead + Unpin),
         memory: &Memory,
     ) -> Result<Self, PreambleError> {
-        let mut buf = BytesMut::with_capacity(READ_SIZE);
+        let mut buf = BytesMut::with_capacity(FIRST_READ_SIZE);
         let mut reservation = None;
         loop {
             let is_eof = stream.read_buf(&mut buf).await.map_err(|_| PreambleError::Io)? == 0;
@@ -74,12 +76,14 @@ impl Preamble {
             if buf.len() > MAX_LINE_BYTES {
                 return Err(PreambleError::TooLong);
             }
-            if reservation.is_none() && buf.len() == buf.capacity() {
+            if reservation.is_none() && buf.len() >= READ_SIZE {
                 // Reserve enough for both the line and a copy of its target.
                 reservation =
                     Some(memory.try_reserve(2 * MAX_LINE_BYTES).ok_or(PreambleError::NoMemory)?);
             }
-            buf.reserve(READ_SIZE);
+            if buf.len() == buf.capacity() {
+                buf.reserve(if reservation.is_some() { READ_SIZE } else { READ_SIZE - buf.len() });
+            }
         }
     }
 
