@@ -1,5 +1,7 @@
 //! Listener code shared by all APIs: connection limits, timeouts and the accept loop.
 
+mod pacer;
+
 use std::future::poll_fn;
 use std::io;
 use std::task::{Context, Poll};
@@ -13,6 +15,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep_until, timeout};
 
+use self::pacer::Pacer;
 use crate::access::ConnectionSlot;
 use crate::freeze::{Backlog, FreezeDetector, TrackedSocket};
 use crate::socket::Socket;
@@ -84,6 +87,9 @@ where
     let mut refusals = RefusalLog::default();
     let mut closes_at = None;
     let mut backlog = Backlog::new(freezes.earliest_arrival());
+    let mut pacer = Pacer::default();
+    // The runtime of the next connection.
+    let mut shard = None;
     loop {
         // Keep accepting briefly after shutdown starts, so that clients that connect before the port closes
         // aren't reset.
@@ -93,6 +99,16 @@ where
                 None => std::future::pending().await,
             }
         };
+        let accept = poll_fn(|context| {
+            // A socket belongs to the runtime that is current when it is accepted.
+            shard = shard.take().or_else(&runtime);
+            let _guard = shard.as_ref().map(Handle::enter);
+            let accepted = poll_accept(listener, &mut backlog, context);
+            if accepted.is_pending() {
+                pacer.on_empty_backlog();
+            }
+            accepted
+        });
         let accepted = tokio::select! {
             biased;
             () = &mut shutdown, if closes_at.is_none() => {
@@ -100,11 +116,12 @@ where
                 continue;
             }
             Some(_) = connections.join_next() => continue,
-            accepted = poll_fn(|context| poll_accept(listener, &mut backlog, context)) => accepted,
-            () = grace_period => match try_accept(listener) {
-                Ok(stream) => Ok(stream),
-                Err(_) => return connections,
-            },
+            accepted = accept => accepted,
+            () = grace_period => {
+                let _guard = shard.as_ref().map(Handle::enter);
+                let Ok(stream) = try_accept(listener) else { return connections };
+                Ok(stream)
+            }
         };
         let stream = match accepted {
             Ok(stream) => stream,
@@ -114,6 +131,13 @@ where
                 continue;
             }
         };
+        let shard = shard.take();
+        if let Some(runtime) = shard.as_ref().filter(|_| closes_at.is_none()) {
+            pacer.wait(runtime).await;
+        }
+        if pacer.is_abandoned(&stream, Instant::now()) {
+            continue;
+        }
         let slot = ConnectionSlot::new(&stream, connections.len(), limits.max_connections);
         if slot.as_ref().is_none_or(ConnectionSlot::is_spare) {
             refusals.record(if connections.len() >= limits.max_connections {
@@ -127,14 +151,11 @@ where
             refuse(&stream, refusal);
             continue;
         };
-        let serve = |stream| serve(TrackedSocket::new(stream, backlog.arrival()), slot);
-        match runtime() {
-            None => drop(connections.spawn(serve(stream))),
-            Some(runtime) => match move_to(&runtime, stream) {
-                Ok(stream) => drop(connections.spawn_on(serve(stream), &runtime)),
-                Err(error) => tracing::debug!(%error, "a connection could not be set up"),
-            },
-        }
+        let task = serve(TrackedSocket::new(stream, backlog.arrival()), slot);
+        match shard {
+            None => connections.spawn(task),
+            Some(runtime) => connections.spawn_on(task, &runtime),
+        };
     }
 }
 
@@ -234,13 +255,6 @@ impl RefusalLog {
             *self = Self { count: 0, logged_at: Some(Instant::now()) };
         }
     }
-}
-
-/// Moves a connection from this runtime to another one.
-fn move_to(runtime: &Handle, stream: TcpStream) -> io::Result<TcpStream> {
-    let stream = stream.into_std()?;
-    let _guard = runtime.enter();
-    TcpStream::from_std(stream)
 }
 
 #[cfg(test)]

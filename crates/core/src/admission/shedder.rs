@@ -13,7 +13,7 @@ use crate::time::Instant;
 /// The allowed wait during overload.
 const TARGET: Duration = Duration::from_millis(50);
 /// A shorter lane is no standing queue, even if a stall has delayed it.
-const MIN_BACKLOG: usize = 32;
+const MIN_BACKLOG: usize = 96;
 /// Refusals that continue for this long indicate overload.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The overload is over after this long without a refusal.
