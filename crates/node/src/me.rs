@@ -90,8 +90,7 @@ impl Me {
         // its view requires.
         let is_restricted = view.access.is_restricted();
         self.is_restricted.fetch_or(is_restricted, Ordering::SeqCst);
-        let is_outside_ring = view.ring.is_some() && view.ring_as_member().is_none();
-        self.is_outside_ring.store(is_outside_ring, Ordering::Relaxed);
+        self.is_outside_ring.store(view.is_outside_ring(), Ordering::Relaxed);
         self.view.store(view);
         self.is_restricted.store(is_restricted, Ordering::SeqCst);
     }

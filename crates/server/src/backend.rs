@@ -109,7 +109,7 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Whether the node has a ring, but is no member of it.
     fn is_outside_ring(&self) -> bool {
-        false
+        self.view().is_outside_ring()
     }
 
     fn readiness(&self) -> Readiness;

@@ -116,6 +116,11 @@ impl View {
         self.ring.as_ref().filter(|ring| ring.members.contains_key(&self.me))
     }
 
+    /// Whether this node has a ring, but is no member of it. It may still forward requests.
+    pub fn is_outside_ring(&self) -> bool {
+        self.ring.is_some() && self.ring_as_member().is_none()
+    }
+
     /// The ring, if this node may coordinate requests. Members may, as may nodes that left gracefully and own
     /// nothing. Nodes declared dead may not.
     pub fn ring_as_coordinator(&self) -> Option<&Arc<Ring>> {
