@@ -31,9 +31,11 @@ pub const MIN_LARGE_BYTES: usize = 16 * 1024;
 /// The bytes that one of several users may have in flight. A shard and its links serve them in order, so more
 /// would delay the other users.
 const MAX_USER_BYTES: usize = 8 << 20;
+/// Replaces [`MAX_USER_BYTES`] while the user has a rival.
+const MAX_CONTESTED_BYTES: usize = 2 << 20;
 /// A user with a rival may have this many unfinished operations that began in the current burst period.
 /// That keeps the queues of peers and disks short, but still allows many operations in flight to distant peers.
-const MAX_BURST: usize = 48;
+const MAX_BURST: usize = 32;
 const BURST_PERIOD_MICROS: u64 = 4_000;
 /// A user counts as a rival for this long after an interactive request.
 const RIVAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -436,11 +438,14 @@ impl<T> AdmissionQueue<T> {
             return false;
         }
         let has_users = user.id != UserId::default();
-        if user.bytes_of(entry.cost) > 0
-            && (self.in_flight.bytes >= max_bytes
-                || has_users && user.in_flight.bytes >= MAX_USER_BYTES)
-        {
-            return false;
+        if user.bytes_of(entry.cost) > 0 {
+            let max_user_bytes =
+                if self.has_rival(index, now) { MAX_CONTESTED_BYTES } else { MAX_USER_BYTES };
+            if self.in_flight.bytes >= max_bytes
+                || has_users && user.in_flight.bytes >= max_user_bytes
+            {
+                return false;
+            }
         }
         let is_greedy = user.in_flight.count >= max_count - max_count / 8
             || user.burst.1 >= MAX_BURST

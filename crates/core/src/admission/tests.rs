@@ -73,7 +73,7 @@ fn large_operations_delay_neither_small_ones_nor_other_users() {
     rig.push(2, Class::Interactive, Cost::Write { bytes: MAX_USER_BYTES }, 1);
     assert_eq!(rig.poll(), [1, 2]);
     rig.finish_all();
-    assert_eq!(rig.poll(), [1, 1]);
+    assert_eq!(rig.poll(), [1], "user 2 is now a rival");
 }
 
 #[test]
