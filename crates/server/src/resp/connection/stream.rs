@@ -22,9 +22,6 @@ use crate::socket::Socket;
 
 /// Bytes per read.
 const READ_SIZE: usize = 16 * 1024;
-/// Used instead until a transfer is this large. Overload makes clients open thousands of connections, and memory
-/// that is touched for the first time is expensive.
-const INITIAL_READ_SIZE: usize = 2 * 1024;
 /// How long to drain a refused client's input. Closing with unread input could cause the error reply to be
 /// lost.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -75,7 +72,6 @@ pub(super) struct Stream {
     busy_since: Instant,
     /// Bytes transferred since [`Self::take_traffic`] last reset the count.
     traffic: usize,
-    read_size: usize,
 }
 
 /// The read timeout, which is much shorter during shutdown. The timer and the shutdown signal stay registered
@@ -158,7 +154,6 @@ impl Stream {
             last_activity: now,
             busy_since: now,
             traffic: 0,
-            read_size: INITIAL_READ_SIZE,
         }
     }
 
@@ -203,7 +198,7 @@ impl Stream {
         context: &mut Context<'_>,
         buffer: &mut BytesMut,
     ) -> Poll<io::Result<usize>> {
-        buffer.reserve(self.read_size);
+        buffer.reserve(READ_SIZE);
         let read = ready!(pin!(self.stream.read_buf(buffer)).poll(context))?;
         self.record_traffic(read, Instant::now());
         Poll::Ready(Ok(read))
@@ -227,7 +222,7 @@ impl Stream {
         buffer: &mut BytesMut,
         mode: ReadMode,
     ) -> io::Result<usize> {
-        buffer.reserve(self.read_size);
+        buffer.reserve(READ_SIZE);
         self.stall_tracker.resume(self.busy_since);
         let (limit, started_at) = match mode {
             ReadMode::Idle => (self.limits.idle_timeout, self.last_activity),
@@ -266,9 +261,6 @@ impl Stream {
     fn record_traffic(&mut self, bytes: usize, now: Instant) {
         (self.last_activity, self.traffic) = (now, self.traffic.saturating_add(bytes));
         self.stall_tracker.record(bytes);
-        if bytes >= INITIAL_READ_SIZE {
-            self.read_size = READ_SIZE;
-        }
     }
 
     /// Writes as much as possible without blocking.
@@ -298,7 +290,7 @@ impl Stream {
         let next_poll = deadline.min(Instant::now() + MEMORY_POLL_INTERVAL);
         self.stall_tracker.resume(self.busy_since);
         if let Some(buffer) = &mut input {
-            buffer.reserve(self.read_size);
+            buffer.reserve(READ_SIZE);
         }
         let stream = &mut self.stream;
         let io = poll_fn(|context| {
