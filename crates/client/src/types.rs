@@ -141,11 +141,24 @@ impl TypedObject {
     /// only the updated members. If the response is lost, the update is retried on another node, unless it
     /// contains an increment that could be counted twice.
     pub async fn update(&self, update: &Update) -> Result<Option<Document>, ClientError> {
+        let retry =
+            if has_increment(update) { RetryPolicy::IfRefused } else { RetryPolicy::Always };
+        self.send_update(update, retry).await
+    }
+
+    /// Like [`Self::update`], but fails if the response is lost. A retry could undo another client's delete.
+    pub async fn update_once(&self, update: &Update) -> Result<Option<Document>, ClientError> {
+        self.send_update(update, RetryPolicy::IfRefused).await
+    }
+
+    async fn send_update(
+        &self,
+        update: &Update,
+        retry: RetryPolicy,
+    ) -> Result<Option<Document>, ClientError> {
         let mut call =
             Call::write(Method::POST, self.path.clone(), json::write_update(update).into());
         call.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        let retry =
-            if has_increment(update) { RetryPolicy::IfRefused } else { RetryPolicy::Always };
         let response = self.send(call, retry).await?;
         if !response.status().is_success() {
             return Err(problem(&response, Effect::Write));

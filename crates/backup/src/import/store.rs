@@ -241,7 +241,7 @@ impl Store {
         let typed = RingClient::new(RingOptions::new(self.client.endpoint().clone()))
             .typed(name.bucket, name.key);
         for update in parts.map(Update::with_members_of) {
-            files::retry(|| typed.update(&update)).await?;
+            files::retry(|| typed.update_once(&update)).await?;
         }
         // Reapply the expiry: if the object expired midway, later parts recreated it without one.
         if let Expiry::At(at) = expiry {

@@ -47,7 +47,7 @@ fn state_hash(values: &[StoredValue]) -> Hash {
     values.iter().map(hash).fold(0, Hash::wrapping_add)
 }
 
-fn unix_seconds(time: SystemTime) -> u64 {
+pub(super) fn unix_seconds(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
@@ -109,6 +109,21 @@ impl Entry {
             (self.expires_at, self.is_deleting) = (self.expires_at.max(last_expiry(values)), false);
         }
         self
+    }
+
+    /// The entry after the source's `values` were not copied. A key that was deleted in the target stays deleted
+    /// for as long as the source renews it.
+    pub(super) fn with_renewal(mut self, values: &[StoredValue], now: SystemTime) -> Self {
+        if self.is_live(now) {
+            self.expires_at = self.expires_at.max(last_expiry(values));
+        }
+        self
+    }
+
+    /// The entry after the source was dropped. The target's values are no longer the copy's to replace or delete,
+    /// but a key that is missing there is still known to be deleted.
+    pub(super) fn disowned(self) -> Self {
+        Self { expires_at: self.expires_at, is_sent: self.is_sent, ..Self::default() }
     }
 
     /// The entry once applications may use the target, if a write of the key has an unknown outcome.

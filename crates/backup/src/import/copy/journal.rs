@@ -8,6 +8,7 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, BufRead, BufReader, BufWriter, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 use stator_tool::failure::Failure;
@@ -15,6 +16,8 @@ use tempfile::NamedTempFile;
 
 /// The file is rewritten once it has this many records more than twice its keys.
 const MAX_EXTRA_RECORDS: usize = 10_000;
+/// A following copy that lags by more than this counts as interrupted.
+const MAX_LAG: Duration = Duration::from_secs(10);
 
 pub(super) type Hash = u128;
 
@@ -65,6 +68,18 @@ pub(super) struct Checkpoint {
     /// Whether the copy has ever caught up, so that applications may have switched to the target.
     #[serde(default)]
     pub(super) is_in_use: bool,
+    /// When a copy with `--follow` last caught up, in seconds since 1970. `None` once it has ended with success.
+    #[serde(default)]
+    pub(super) followed_until: Option<u64>,
+}
+
+impl Checkpoint {
+    /// When the copy stopped following, if it `is_resuming` or has stalled. A copied value that has expired since
+    /// may have been renewed in the source, and also deleted in the target, so it still counts as live.
+    pub(super) fn interruption(&self, is_resuming: bool, now: SystemTime) -> Option<SystemTime> {
+        let time = UNIX_EPOCH.checked_add(Duration::from_secs(self.followed_until?))?;
+        (is_resuming || now.duration_since(time).is_ok_and(|lag| lag > MAX_LAG)).then_some(time)
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -94,7 +109,7 @@ impl Journal {
         }
     }
 
-    /// Locks and reads the file. It starts afresh if either bucket was dropped since.
+    /// Locks and reads the file. It starts afresh if the target was dropped since.
     pub(super) fn open(path: &Path, header: Header) -> Result<Self, Failure> {
         let refusal = |reason: &str| Failure::new(format!("{} {reason}", path.display()));
         let file = File::options()
@@ -120,7 +135,12 @@ impl Journal {
             Some(Record::Header(saved)) if saved == journal.header => {
                 records.for_each(|record| journal.apply(record));
             }
-            Some(Record::Header(saved)) if saved.copy == journal.header.copy => {}
+            Some(Record::Header(saved)) if saved.copy == journal.header.copy => {
+                if saved.drops[1] == journal.header.drops[1] {
+                    records.for_each(|record| journal.apply(record));
+                    journal.start_over(Entry::disowned)?;
+                }
+            }
             None if metadata.len() == 0 => {}
             _ => {
                 return Err(refusal("is not the state of this copy")
@@ -171,10 +191,15 @@ impl Journal {
     /// Starts over as if every key had changed in the source. A key that was deleted in the target is then a
     /// conflict, and is neither revived nor skipped.
     pub(super) fn forget_sources(&mut self) -> Result<(), Failure> {
-        self.checkpoint =
-            Checkpoint { is_in_use: self.checkpoint.is_in_use, ..Checkpoint::default() };
+        self.start_over(Entry::without_source)
+    }
+
+    /// Forgets the position, and applies `convert` to each entry.
+    fn start_over(&mut self, convert: fn(Entry) -> Entry) -> Result<(), Failure> {
+        let Checkpoint { is_in_use, followed_until, .. } = self.checkpoint;
+        self.checkpoint = Checkpoint { is_in_use, followed_until, ..Checkpoint::default() };
         for (key, entry) in std::mem::take(&mut self.entries) {
-            self.append(Record::Key(key, Some(entry.without_source())))?;
+            self.append(Record::Key(key, Some(convert(entry))))?;
         }
         Ok(())
     }
@@ -236,11 +261,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn survives_torn_tail_but_not_drop() {
+    fn survives_torn_tail_but_not_drop_of_target() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("state");
         let open = |copy, drops| Journal::open(&path, Header { copy, drops }).ok();
-        let entry = Entry { source: Hash::MAX, written: vec![2], ..Entry::default() };
+        let entry =
+            Entry { source: Hash::MAX, written: vec![2], expires_at: 9, ..Entry::default() };
         let mut journal = open(1, [0, 0]).expect("created");
         assert!(journal.set(b"a", Some(entry.clone())).and_then(|()| journal.sync()).is_ok());
         assert!(open(1, [0, 0]).is_none(), "it is locked");
@@ -250,6 +276,8 @@ mod tests {
 
         assert!(open(2, [0, 0]).is_none(), "it belongs to another copy");
         assert_eq!(open(1, [0, 0]).expect("opened").get(b"a"), Some(&entry));
-        assert_eq!(open(1, [1, 0]).expect("opened").get(b"a"), None);
+        let disowned = Entry { expires_at: 9, ..Entry::default() };
+        assert_eq!(open(1, [1, 0]).expect("opened").get(b"a"), Some(&disowned));
+        assert_eq!(open(1, [1, 1]).expect("opened").get(b"a"), None);
     }
 }

@@ -15,7 +15,7 @@ use stator_client::{
 use stator_tool::failure::Failure;
 use stator_tool::keys::format_key;
 
-use super::decision::Decision;
+use super::decision::{Decision, unix_seconds};
 use super::journal::{Entry, Hash, Header, Journal, hash};
 use super::repairs;
 use super::tokens::TokenCopy;
@@ -117,6 +117,7 @@ pub(super) struct Session<'a, P> {
     /// The keys whose last change was not applied.
     failed: HashSet<Hash>,
     needs_listing: bool,
+    has_caught_up: bool,
 }
 
 impl<'a, P: Progress> Session<'a, P> {
@@ -168,6 +169,7 @@ impl<'a, P: Progress> Session<'a, P> {
             batch_bytes: 0,
             visited: HashSet::new(),
             failed: HashSet::new(),
+            has_caught_up: false,
             copy,
             totals,
             progress,
@@ -186,6 +188,7 @@ impl<'a, P: Progress> Session<'a, P> {
                 return Ok(Err(pending));
             }
         }
+        let started_at = unix_seconds(SystemTime::now());
         let unreachable = self.read_feed().await?;
         if unreachable.len() as u64 >= self.write_quorum {
             let message = format!(
@@ -205,8 +208,20 @@ impl<'a, P: Progress> Session<'a, P> {
         if let Some(tokens) = self.tokens.as_mut().filter(|_| is_thorough) {
             tokens.raise_above_all(&self.copy.client, self.progress).await?;
         }
+        if self.copy.follow {
+            self.journal.checkpoint.followed_until = Some(started_at);
+        }
+        self.has_caught_up = true;
         self.journal.mark_in_use()?;
         Ok(Ok(()))
+    }
+
+    /// Records that the copy was not interrupted, unless the next run has keys to retry.
+    pub(super) fn finish(mut self) -> Result<(), Failure> {
+        if self.totals.failed == 0 {
+            self.journal.checkpoint.followed_until = None;
+        }
+        self.save()
     }
 
     /// Returns the unreachable members.
@@ -334,6 +349,8 @@ impl<'a, P: Progress> Session<'a, P> {
     /// Takes the batch, and records its values before they are written, in case the process dies meanwhile.
     async fn prepare_batch(&mut self) -> Result<Vec<KeyChange>, Failure> {
         let (copy, batch) = (self.copy, std::mem::take(&mut self.batch));
+        let interrupted_at =
+            self.journal.checkpoint.interruption(!self.has_caught_up, SystemTime::now());
         let read = async |(key, values): (Bytes, _)| {
             let name = ObjectName { bucket: &copy.source, key: &key };
             let tokens = if self.tokens.is_some() {
@@ -346,7 +363,7 @@ impl<'a, P: Progress> Session<'a, P> {
                 self.journal.get(&key).cloned(),
             );
             Ok::<_, ClientError>((
-                KeyChange { key, object, fence: tokens.fence, entry },
+                KeyChange { key, object, fence: tokens.fence, entry, interrupted_at },
                 tokens.version,
             ))
         };
@@ -358,7 +375,7 @@ impl<'a, P: Progress> Session<'a, P> {
         }
         for change in &changes {
             let (entry, values) = (change.entry.as_ref(), &change.object.values);
-            if let Some(intent) = Entry::with_intent(entry, values, SystemTime::now()) {
+            if let Some(intent) = Entry::with_intent(entry, values, change.time()) {
                 self.journal.set(&change.key, Some(intent))?;
             }
         }

@@ -25,6 +25,15 @@ pub(super) struct KeyChange {
     /// The source's fence, or 0.
     pub(super) fence: u64,
     pub(super) entry: Option<Entry>,
+    /// See [`Checkpoint::interruption`](super::journal::Checkpoint::interruption).
+    pub(super) interrupted_at: Option<SystemTime>,
+}
+
+impl KeyChange {
+    /// The time at which to judge the entry.
+    pub(super) fn time(&self) -> SystemTime {
+        self.interrupted_at.unwrap_or_else(SystemTime::now)
+    }
 }
 
 pub(super) struct Writer {
@@ -61,7 +70,7 @@ impl Writer {
         let name = ObjectName { bucket: &self.bucket, key: &change.key };
         let existing = self.read(name).await?;
         let (entry, values) = (change.entry.as_ref(), &change.object.values);
-        let decision = decide(entry, values, &existing.values, self.overwrite, SystemTime::now());
+        let decision = decide(entry, values, &existing.values, self.overwrite, change.time());
         let needs_fence = change.fence > 0
             && files::retry(|| self.client.tokens(name)).await?.fence < change.fence;
         let decision = if needs_fence && decision == Decision::Keep {
@@ -91,7 +100,9 @@ impl Writer {
         is_in_use: bool,
     ) -> Result<(Decision, Option<Entry>), ClientError> {
         if !plan.writes() && plan.decision != Decision::Equal {
-            return Ok((plan.decision, change.entry.clone()));
+            let (values, now) = (&change.object.values, change.time());
+            let entry = change.entry.clone().map(|entry| entry.with_renewal(values, now));
+            return Ok((plan.decision, entry));
         }
         let (name, values) =
             (ObjectName { bucket: &self.bucket, key: &change.key }, &change.object.values);
@@ -139,7 +150,7 @@ impl Writer {
     ) -> Result<(), ClientError> {
         let typed = self.ring.typed(name.bucket, name.key);
         for update in updates {
-            files::retry(|| typed.update(update)).await?;
+            files::retry(|| typed.update_once(update)).await?;
         }
         if expiry != old_expiry {
             let at = if let Expiry::At(at) = expiry { Some(at) } else { None };

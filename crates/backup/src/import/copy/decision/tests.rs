@@ -1,3 +1,4 @@
+use super::super::journal::Checkpoint;
 use super::*;
 
 /// Parses words such as `apple@1`: a value, and the time of its write.
@@ -88,6 +89,38 @@ fn interrupted_renewal_does_not_hide_delete() {
         decide(entry.as_ref(), &session(3_600), &[], false, at(30))
     };
     assert_eq!([decide_later(5), decide_later(20)], [Decision::Conflict, Decision::Replace]);
+}
+
+#[test]
+fn deleted_key_stays_deleted_while_source_renews_it() {
+    let at = |seconds| UNIX_EPOCH + std::time::Duration::from_secs(seconds);
+    let session =
+        |seconds| [StoredValue { expiry: Expiry::At(at(seconds)), ..StoredValue::default() }];
+    let copied = Entry::new(&session(10), &session(10));
+    let decide_at = |entry: &Entry, time| decide(Some(entry), &session(900), &[], false, time);
+
+    let killed = Checkpoint { followed_until: Some(8), ..Checkpoint::default() };
+    let time = |is_resuming, now| killed.interruption(is_resuming, at(now)).unwrap_or(at(now));
+    assert_eq!(decide_at(&copied, time(true, 12)), Decision::Conflict, "resumed");
+    assert_eq!(decide_at(&copied, time(false, 30)), Decision::Conflict, "stalled");
+    assert_eq!(decide_at(&copied, time(false, 12)), Decision::Replace, "it has really expired");
+
+    let named = copied.with_renewal(&session(60), at(5));
+    assert_eq!(decide_at(&named, at(50)), Decision::Conflict);
+    assert_eq!(decide_at(&named, at(70)), Decision::Replace);
+}
+
+#[test]
+fn dropped_source_neither_revives_nor_deletes() {
+    let entry = Entry::new(&values("apple@1"), &values("apple@2")).disowned();
+    for (source, target, expected) in [
+        ("apple@3", "", Decision::Conflict),
+        ("apple@3", "apple@2", Decision::Equal),
+        ("", "apple@2", Decision::Keep),
+    ] {
+        let decision = decide(Some(&entry), &values(source), &values(target), false, UNIX_EPOCH);
+        assert_eq!(decision, expected, "{source:?} to {target:?}");
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
