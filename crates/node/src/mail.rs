@@ -173,9 +173,10 @@ impl ClientLimits {
             | AdminRequest::RemoveUser(_)
             | AdminRequest::ResetAccess
             | AdminRequest::MergeAccess(_) => return None,
-            AdminRequest::Status | AdminRequest::Bucket(_) | AdminRequest::EnableTypes => {
-                &self.quick
-            }
+            AdminRequest::Status
+            | AdminRequest::Bucket(_)
+            | AdminRequest::ConfirmNoUsers
+            | AdminRequest::EnableTypes => &self.quick,
             AdminRequest::Plan => &self.plans,
             AdminRequest::Buckets => &self.listings,
             _ => &self.changes,

@@ -33,7 +33,7 @@ mod sizes;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rand::TryRngCore;
 use rand::rngs::OsRng;
@@ -79,6 +79,8 @@ struct Inner {
     connections: Budget,
     audit: Option<Audit>,
     failed_sign_ins: AtomicU64,
+    /// When this node sent its last successful [`AdminRequest::ConfirmNoUsers`].
+    no_users_at: tokio::sync::Mutex<Option<Instant>>,
 }
 
 /// The credentials that a client presents.
@@ -110,6 +112,7 @@ impl AccessControl {
             connections: Budget::new(usize::MAX),
             audit,
             failed_sign_ins: AtomicU64::new(0),
+            no_users_at: tokio::sync::Mutex::default(),
         }))
     }
 

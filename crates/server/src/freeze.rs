@@ -167,16 +167,6 @@ impl Arrival {
         Ok(())
     }
 
-    /// Whether the process has started, or resumed from a freeze, within `duration`.
-    pub(crate) fn follows_freeze(&self, duration: Duration) -> bool {
-        self.freezes.heartbeat();
-        self.freezes
-            .state()
-            .history
-            .last()
-            .is_some_and(|freeze| freeze.detected_at.elapsed() < duration)
-    }
-
     fn precedes_freeze(&self) -> bool {
         self.next_freeze < self.freezes.count()
     }

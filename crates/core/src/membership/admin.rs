@@ -82,6 +82,9 @@ pub enum AdminRequest {
     ResetAccess,
     /// Merges facts about users and limits, from a backup or a sign-out. Later revocations stay in effect.
     MergeAccess(Box<Access>),
+    /// Asks the members whether the cluster still has no users. A node that has left gets no pushes, so it asks
+    /// before it serves an anonymous client.
+    ConfirmNoUsers,
     /// Enables typed objects if all members support them. From then on, nodes without that support can't
     /// join.
     EnableTypes,
@@ -131,6 +134,8 @@ pub enum AdminResponse {
     UserChanged(Box<User>),
     /// The change to users or bucket limits was applied.
     AccessChanged,
+    /// A member had no users at some time after the request.
+    NoUsers,
     TypesEnabled,
 }
 

@@ -244,6 +244,7 @@ pub(super) fn describe_change(request: &AdminRequest) -> Option<String> {
         | AdminRequest::Plan
         | AdminRequest::Bucket(_)
         | AdminRequest::Buckets
+        | AdminRequest::ConfirmNoUsers
         | AdminRequest::EnableTypes => return None,
         AdminRequest::Stage { node, change } => format!("stage {change:?} for node {node}"),
         AdminRequest::Commit { version, .. } | AdminRequest::CommitReviewed { version, .. } => {

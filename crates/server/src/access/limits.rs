@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use stator_core::access::{Denied, Limits, UserName};
 use stator_core::admission::Class;
+use stator_core::membership::admin::AdminRequest;
 use stator_core::object::BucketName;
 use stator_core::protocol::request::{
     ClientResult, NewValue, Operation, RequestError, Response, StrongOutcome,
@@ -20,10 +21,6 @@ use super::guarded::has_any_permission;
 use super::rate_limit::{Demand, Priority};
 use crate::freeze::Arrival;
 use crate::memory::Memory;
-
-/// A node that has left refuses requests for this long after a start or a freeze, unless it knows users. A restore
-/// doesn't wait for such a node, so the cluster may have got its first users meanwhile.
-const CATCH_UP_TIME: Duration = Duration::from_secs(5);
 
 /// The number of requests to charge to each bucket for a batch.
 pub(crate) type RequestCounts = BTreeMap<BucketName, u32>;
@@ -81,11 +78,8 @@ impl Admission {
 
     /// Executes an operation, subject to the client's permissions and limits.
     pub(crate) async fn request(&self, operation: Operation, timeout: Duration) -> ClientResult {
-        if self.client.node.is_outside_ring()
-            && !self.client.is_enforced()
-            && self.arrival.follows_freeze(CATCH_UP_TIME)
-        {
-            return Err(RequestError::NotMember);
+        if self.client.node.is_outside_ring() && !self.client.is_enforced() {
+            Box::pin(self.client.confirm_no_users(timeout)).await?;
         }
         if self.client.node.is_restricted() {
             Box::pin(self.check(&operation)).await.map_err(Box::new)?;
@@ -176,6 +170,23 @@ fn stored_bytes(operation: &Operation) -> Option<u64> {
 }
 
 impl GuardedBackend {
+    /// Asks the members whether the cluster has got its first users, perhaps with restored data. A restore doesn't
+    /// wait for a node that has left. Concurrent requests share one round trip.
+    async fn confirm_no_users(&self, timeout: Duration) -> Result<(), RequestError> {
+        let called_at = Instant::now();
+        let confirm = async {
+            let mut no_users_at = self.control.0.no_users_at.lock().await;
+            if no_users_at.is_none_or(|at| at <= called_at) {
+                let sent_at = Instant::now();
+                self.node.admin(AdminRequest::ConfirmNoUsers, timeout).await.ok()?;
+                *no_users_at = Some(sent_at);
+            }
+            Some(())
+        };
+        self.node.view().ring_as_coordinator().ok_or(RequestError::NotMember)?;
+        tokio::time::timeout(timeout, confirm).await.ok().flatten().ok_or(RequestError::NotMember)
+    }
+
     /// The memory that the client's user may use.
     pub(crate) fn memory_share(&self, memory: &Memory) -> Memory {
         if !self.is_enforced() {

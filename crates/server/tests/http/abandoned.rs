@@ -5,7 +5,6 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
-use stator_core::identity::NodeId;
 use stator_core::protocol::request::Operation;
 use stator_server::{ConnectionLimits, FreezeDetector, HttpConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -77,26 +76,6 @@ async fn reads_and_long_timeout_writes_survive_freeze() {
     let mut put = send_unaccepted(&api, "PUT /v1/kv/b/k?timeout=10s", "v");
     freezes.record(Duration::from_secs(3));
     assert_eq!([read_status(&mut get).await, read_status(&mut put).await], [404, 204]);
-}
-
-#[tokio::test]
-async fn departed_node_refuses_reads_after_freeze() {
-    let (api, fake, freezes) = open().await;
-    fake.set_view(|view| view.me = NodeId::new(0xdead));
-    assert_eq!(api.get("/v1/kv/b/k").await.status, 404);
-    // Record freezes throughout, so that a stall of the test can't outlast the refusals.
-    let freeze = async {
-        loop {
-            freezes.record(Duration::from_secs(1));
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::select! {
-        biased;
-        () = freeze => {}
-        response = api.get("/v1/kv/b/k") => assert_eq!(response.status, 503),
-    }
-    assert_eq!(fake.operations().len(), 1);
 }
 
 #[tokio::test]

@@ -293,3 +293,19 @@ async fn commit_reports_nodes_declared_dead() {
     assert_eq!(response.status, 202);
     assert_eq!(response.json(), json!({ "declared_dead": ["n3"] }));
 }
+
+#[tokio::test]
+async fn departed_node_asks_members_for_users_before_each_request() {
+    let mut responses = [Ok(AdminResponse::NoUsers), Err(AdminError::NotMember)].into_iter();
+    let fake = Fake::with_admin_handler(move |request| match request {
+        AdminRequest::ConfirmNoUsers => responses.next().expect("there are two requests"),
+        _ => Err(AdminError::Busy),
+    });
+    let mut ring = ring();
+    ring.removed.insert(NEW);
+    fake.set_view(|view| (view.me, view.ring) = (NEW, Some(Arc::new(ring))));
+    let api = Api::open(fake.clone()).await;
+    assert_eq!(api.get("/v1/kv/b/k").await.status, 404);
+    assert_eq!(api.get("/v1/kv/b/k").await.status, 503);
+    assert_eq!(fake.operations().len(), 1);
+}

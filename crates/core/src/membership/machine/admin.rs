@@ -97,6 +97,10 @@ impl Membership {
                 self.push_best_effort(id, facts, response, deadline);
                 return Ok(None);
             }
+            AdminRequest::ConfirmNoUsers => {
+                quorum = PushQuorum::AnyWithoutUsers;
+                (Facts::default(), AdminResponse::NoUsers)
+            }
             // Many clients may request this concurrently. One push is enough.
             AdminRequest::EnableTypes if self.facts.facts().uses_types => {
                 return Ok(Some(AdminResponse::TypesEnabled));

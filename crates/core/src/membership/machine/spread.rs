@@ -38,6 +38,8 @@ pub(super) enum PushQuorum {
     MajorityAndAllLive,
     /// All reachable members. The facts are already in effect, so the operator never gets an error.
     BestEffort,
+    /// Any member, provided that the cluster has no users. Fails as soon as this node learns of one.
+    AnyWithoutUsers,
 }
 
 /// Facts being pushed to all peers, and the operator's request that waits for them.
@@ -210,6 +212,14 @@ impl Membership {
             return;
         }
         self.merge_facts(&facts);
+        let current = self.facts.facts();
+        let is_outside_ring =
+            current.ring.as_ref().is_some_and(|ring| !ring.members.contains_key(&from));
+        // This is `AdminRequest::ConfirmNoUsers`, since a non-member pushes nothing else that is empty.
+        if is_outside_ring && current.access.is_enforced() && facts == Facts::default() {
+            let users = Facts { access: current.access.clone(), ..Facts::default() };
+            return self.send_facts(from, users, None);
+        }
         self.send_after_facts(from, MembershipMessage::PushAck { number });
     }
 
@@ -281,7 +291,12 @@ impl Membership {
     pub(super) fn finish_pushes(&mut self) {
         self.advance_listings();
         let now = self.now.instant;
-        let is_finished = |push: &Push| self.has_push_quorum(push) || now >= push.waiter.deadline;
+        let has_users = self.facts.facts().access.is_enforced();
+        let is_finished = |push: &Push| {
+            self.has_push_quorum(push)
+                || now >= push.waiter.deadline
+                || has_users && push.waiter.quorum == PushQuorum::AnyWithoutUsers
+        };
         let finished: Vec<u64> = (self.pushes.in_flight.iter())
             .filter(|(_, push)| is_finished(push))
             .map(|(&number, _)| number)
@@ -317,6 +332,10 @@ impl Membership {
                 majority && (all_live() || self.now.instant >= push.waiter.deadline)
             }
             PushQuorum::BestEffort => all_live(),
+            PushQuorum::AnyWithoutUsers => {
+                !self.facts.facts().access.is_enforced()
+                    && members.clone().any(|node| push.acked_by.contains(node))
+            }
         }
     }
 

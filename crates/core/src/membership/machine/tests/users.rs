@@ -87,6 +87,26 @@ fn new_user_reaches_all_nodes() {
     });
 }
 
+#[test]
+fn departed_node_cannot_miss_first_user() {
+    let mut world = World::cluster(1, NODES);
+    let leave = AdminRequest::Stage { node: id(5), change: StagedChange::Leave };
+    assert!(world.call(id(1), leave).is_ok());
+    let version = world.version(id(1)) + 1;
+    assert_committed(&world.commit(id(1), version));
+    world.run_until("the leave is settled", |world| (1..=5).all(|n| world.is_settled(id(n))));
+    let confirm = |world: &mut World| world.call(id(5), AdminRequest::ConfirmNoUsers);
+    assert_eq!(confirm(&mut world), Ok(AdminResponse::NoUsers));
+
+    world.split(&[5], &[1, 2, 3, 4]);
+    assert!(add(&mut world, 1).is_ok());
+    assert!(confirm(&mut world).is_err(), "no member responds");
+    world.heal();
+    assert!(!world.facts(id(5)).access.is_enforced());
+    assert!(confirm(&mut world).is_err());
+    assert!(world.facts(id(5)).access.is_enforced());
+}
+
 /// Each side changes the same user, and one of them revokes its token. Messages are lost, and nodes crash.
 #[test]
 fn token_revoked_during_split_stays_revoked() {
