@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::identity::RingVersion;
 use crate::object::{BucketName, Generation, ObjectKey};
+use crate::time::WallTime;
 
 /// The generation of each bucket that was ever dropped.
 pub type Generations = BTreeMap<BucketName, Generation>;
@@ -69,9 +70,13 @@ pub struct ConversionFact {
     pub verdicts: BTreeMap<u64, bool>,
 }
 
+/// When each bucket's current generation began. A drop has no time if an older release was a member.
+pub type DropTimes = BTreeMap<BucketName, WallTime>;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lifecycles {
     pub generations: Generations,
+    pub drop_times: DropTimes,
     pub strong_databases: Databases,
     pub conversions: BTreeSet<Conversion>,
 }

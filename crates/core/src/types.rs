@@ -30,7 +30,7 @@ pub use compact::{compact_row, is_past_retention, retention_end, without_deleted
 pub use document::{Document, Kind, Tally, TypeError, Update, parse_score};
 pub(crate) use row::counter_base;
 pub use row::{Head, member_value};
-pub(crate) use runs::deleted as deleted_runs;
+pub(crate) use runs::{created_at as counter_created_at, deleted as deleted_runs};
 pub use score::{Rank, Score, ScoreRange, parse_bound};
 pub use tallies::check_tallies;
 pub(crate) use tallies::{check_overwrite, continues_unseen_run};

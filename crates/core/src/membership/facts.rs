@@ -7,7 +7,7 @@ use crate::access::Access;
 use crate::bucket::BucketFact;
 use crate::feature::DataFormat;
 use crate::identity::{BootNonce, BootNumber, NodeId};
-use crate::lifecycle::{ConversionFact, Converting, Databases, Generations, Lifecycles};
+use crate::lifecycle::{ConversionFact, Converting, Databases, DropTimes, Generations, Lifecycles};
 use crate::object::{BucketName, Generation};
 use crate::ring::transfer::{MoveReport, hash_nodes};
 use crate::ring::{Ring, RingVersion, ShardCounts};
@@ -131,6 +131,8 @@ pub struct Facts {
     pub buckets: BTreeMap<BucketName, BucketFact>,
     /// The generation of each entry in `buckets`. The two are always sent together (rule 27).
     pub generations: Generations,
+    /// Sent together with `generations`.
+    pub drop_times: DropTimes,
     /// Redis databases that were made strong after the cluster was founded (safety rule 28).
     pub strong_databases: Databases,
     /// Empty, unless it belongs to the newest ring.
@@ -163,6 +165,7 @@ impl Facts {
             .collect();
         Lifecycles {
             generations: self.generations.clone(),
+            drop_times: self.drop_times.clone(),
             strong_databases: self.strong_databases,
             conversions,
         }
@@ -172,7 +175,10 @@ impl Facts {
     pub fn for_buckets(&self, buckets: BTreeMap<BucketName, BucketFact>) -> Self {
         let generations =
             buckets.keys().filter_map(|name| Some((name.clone(), *self.generations.get(name)?)));
-        Self { generations: generations.collect(), buckets, ..Self::default() }
+        let drop_times =
+            buckets.keys().filter_map(|name| Some((name.clone(), *self.drop_times.get(name)?)));
+        let (generations, drop_times) = (generations.collect(), drop_times.collect());
+        Self { buckets, generations, drop_times, ..Self::default() }
     }
 
     /// Whether the change in progress removes `node` from the ring. The node keeps participating until the

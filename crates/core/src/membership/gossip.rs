@@ -175,6 +175,14 @@ impl FactBase {
             if generation > self.facts.generation(bucket) {
                 self.facts.generations.insert(bucket.detached(), generation);
                 self.facts.buckets.remove(bucket);
+                self.facts.drop_times.remove(bucket);
+                changed = true;
+            }
+            if let Some(time) = other.drop_times.get(bucket)
+                && generation == self.facts.generation(bucket)
+                && Some(time) > self.facts.drop_times.get(bucket)
+            {
+                self.facts.drop_times.insert(bucket.detached(), *time);
                 changed = true;
             }
         }
@@ -287,6 +295,7 @@ impl FactBase {
         if digest.buckets != self.buckets_hash() {
             delta.buckets = self.facts.buckets.clone();
             delta.generations = self.facts.generations.clone();
+            delta.drop_times = self.facts.drop_times.clone();
             delta.strong_databases = self.facts.strong_databases;
             delta.converting = self.facts.converting;
         }
@@ -356,6 +365,9 @@ impl FactBase {
                 .update(&(name.len() as u64).to_be_bytes())
                 .update(name)
                 .update(&generation.0.to_be_bytes());
+            if let Some(time) = self.facts.drop_times.get(bucket) {
+                hasher.update(&time.as_millis().to_be_bytes());
+            }
         }
         // Omitted when empty, to match older releases.
         if self.facts.strong_databases.0 != 0 {

@@ -363,6 +363,7 @@ impl Membership {
             let buckets = Facts {
                 buckets: std::mem::take(&mut facts.buckets),
                 generations: facts.generations.clone(),
+                drop_times: facts.drop_times.clone(),
                 ..Facts::default()
             };
             self.send_facts(to, std::mem::replace(&mut facts, buckets), None);

@@ -14,7 +14,9 @@ use crate::protocol::request::{NewValue, Precedence};
 use crate::protocol::store::ReadStore;
 use crate::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
 use crate::token::Partition;
-use crate::types::{Change, Document, Head, Minter, TypeError, check_overwrite};
+use crate::types::{
+    Change, Document, Head, Minter, TypeError, check_overwrite, counter_created_at,
+};
 use crate::version::Dot;
 
 /// The default object size above which new siblings are refused. Nodes exchange whole objects, which grow further
@@ -165,10 +167,11 @@ impl Write<'_> {
         };
         stamps.record(stamp, wall);
         let (dot, entries) = (mint(), state.entries().to_vec());
+        let created_at = counter_created_at(&state);
         state.write(self.rule, &self.context, Sibling { dot, stamp, content });
         if self.context.is_typed || !entries.is_empty() {
             let minter = Minter { next_dot: mint, stamp, wall };
-            Change::mark_overwritten(&mut state, entries, &self.context, minter);
+            Change::mark_overwritten(&mut state, entries, created_at, &self.context, minter);
         }
         let context = self.context.after_put(dot, &state);
         Ok((state, dot, context))

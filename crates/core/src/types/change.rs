@@ -4,7 +4,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::row::{Row, counter_base};
+use super::row::{Row, counter_base, head_rank};
 use super::{DEDUP_RETENTION, Document, Head, Kind, MAX_ENTRIES, TypeError, Update, runs};
 use crate::object::context::Context;
 use crate::object::entry::{put_slot, read_slot};
@@ -36,6 +36,9 @@ pub struct Change {
     pub expires_at: Option<WallTime>,
     /// Whether counters must be integers.
     pub integer_only: bool,
+    /// Set for the head of a collection if the update only increments members that may exist. Their runs keep
+    /// their old `since`, so a concurrent put removes them, and the head must not outrank that put.
+    pub keeps_rank: bool,
     pub edits: Vec<Edit>,
 }
 
@@ -218,7 +221,8 @@ impl Change {
         let since = self
             .head_stamps
             .map_or(Stamp::default(), |(_, since)| since_stamps.fold(since, Stamp::max));
-        let mut editor = Editor { change: self, state, minter, upto, since };
+        let created_at = runs::created_at(state);
+        let mut editor = Editor { change: self, state, minter, upto, since, created_at };
         match self.head_stamps {
             Some((floor, _)) => editor.prepare_member(floor),
             None => editor.prepare_head()?,
@@ -244,6 +248,7 @@ impl Change {
     pub fn mark_overwritten(
         state: &mut ObjectState,
         old_entries: Vec<Entry>,
+        created_at: Option<WallTime>,
         context: &Context,
         minter: Minter<'_>,
     ) {
@@ -262,6 +267,7 @@ impl Change {
                 minter,
                 upto: context.stamp,
                 since: Stamp::default(),
+                created_at,
             }
             .add_marker(None, removed, context.stamp);
         }
@@ -280,7 +286,8 @@ impl Change {
             out.put_u64(since.to_bits());
         }
         put_number(&mut out, self.expires_at.map_or(0, |at| at.as_millis().saturating_add(1)));
-        out.put_u8(u8::from(self.integer_only));
+        // The two share a flag, so that older releases can decode it. They ignore it for a collection's head.
+        out.put_u8(u8::from(self.integer_only || self.keeps_rank));
         put_number(&mut out, self.edits.len() as u64);
         for edit in &self.edits {
             put_slot(&mut out, edit.slot().as_ref());
@@ -320,6 +327,9 @@ impl Change {
             });
         }
         reader.end()?;
+        if matches!(change.edits[..], [Edit::Write(_, Cell::Head(_))]) {
+            change.keeps_rank = std::mem::take(&mut change.integer_only);
+        }
         Ok(change)
     }
 }
@@ -340,8 +350,9 @@ pub fn without_expired(
     let (head, upto) = (Head::from_state(&state), state.newest_stamp());
     assert!(has_expired(&head, &state, wall), "a round deletes only expired values");
     let minter = Minter { next_dot: &mut mint, stamp: Stamp::mint(wall, [upto]).next(), wall };
-    let (change, since) = (&Change::default(), Stamp::default());
-    Editor { change, state: &mut state, minter, upto, since }.remove_expired(&head);
+    let (change, since, created_at) =
+        (&Change::default(), Stamp::default(), runs::created_at(&state));
+    Editor { change, state: &mut state, minter, upto, since, created_at }.remove_expired(&head);
     state
 }
 
@@ -375,6 +386,8 @@ struct Editor<'a, 'm> {
     upto: Stamp,
     /// The `since` stamp of new entries.
     since: Stamp,
+    /// See [`runs::created_at`]. Taken before the change, and kept by its first marker.
+    created_at: Option<WallTime>,
 }
 
 impl Editor<'_, '_> {
@@ -390,7 +403,9 @@ impl Editor<'_, '_> {
         removed.retain(
             |entry| matches!(entry.cell, Cell::Count(step) if step.writer == Writer::Client),
         );
-        if !removed.is_empty() {
+        let has_lost_creation =
+            self.recent_creation().is_some() && runs::created_at(self.state).is_none();
+        if !removed.is_empty() || has_lost_creation {
             removed.extend(
                 self.state.take_entries(|entry| entry.cell.is_marker() && entry.slot.is_none()),
             );
@@ -466,9 +481,16 @@ impl Editor<'_, '_> {
         }
     }
 
+    /// The counter's creation, unless all ids that precede it are too old to be retried.
+    fn recent_creation(&self) -> Option<WallTime> {
+        self.created_at.filter(|at| at.after(DEDUP_RETENTION) > self.minter.wall)
+    }
+
     /// Adds a delete marker for the `removed` entries, merging in any markers among them.
     fn add_marker(&mut self, slot: Slot, removed: Vec<Entry>, mut up_to: Stamp) {
-        let mut steps = Vec::new();
+        let creation = self.recent_creation().map(runs::creation_step);
+        let mut steps: Vec<_> =
+            creation.map(|step| (step, self.minter.stamp)).into_iter().collect();
         for entry in removed {
             match entry.cell {
                 Cell::Count(step) => steps.push((step, self.minter.stamp)),
@@ -534,9 +556,12 @@ impl Editor<'_, '_> {
                 return Err(TypeError::WrongType { found: Some(current.kind()), asked: requested });
             }
             (cell, current) => {
-                self.state.take_entries(|entry| {
+                let previous = self.state.take_entries(|entry| {
                     is_in_slot(entry) && kind_of(&entry.cell) == Some(requested)
                 });
+                if self.change.keeps_rank && current.is_some() {
+                    since = previous.iter().map(head_rank).max().unwrap_or(since);
+                }
                 match (cell, current) {
                     (Cell::Min(new), Some(Document::Min(old))) => Cell::Min(new.min(old)),
                     (Cell::Max(new), Some(Document::Max(old))) => Cell::Max(new.max(old)),

@@ -16,6 +16,8 @@ pub(super) struct Row<'a> {
     entries: &'a [Entry],
     /// For a member's row: entries whose `since` is at most this stamp were deleted with the whole object.
     floor: Option<Stamp>,
+    /// With last-write-wins, the stamp of the plain value. It outranks a head with a lower [`head_rank`].
+    put_stamp: Option<Stamp>,
     /// The last step of each run that a delete has seen.
     cleared: BTreeMap<u64, CounterStep>,
 }
@@ -39,7 +41,9 @@ impl<'a> Row<'a> {
                 _ => {}
             }
         }
-        Self { entries: state.entries(), floor, cleared }
+        let is_put = state.siblings().iter().any(|sibling| sibling.content != Content::Tombstone);
+        let put_stamp = state.overwritten_up_to().filter(|_| is_put);
+        Self { entries: state.entries(), floor, put_stamp, cleared }
     }
 
     /// The newest stamp that a delete of this slot has seen.
@@ -62,7 +66,11 @@ impl<'a> Row<'a> {
         };
         entry.cell.is_value()
             && self.floor.is_none_or(|floor| entry.since > floor)
-            && !matches!(&entry.cell, Cell::Count(step) if is_cleared(step))
+            && match &entry.cell {
+                Cell::Count(step) => !is_cleared(step),
+                Cell::Head(_) => Some(head_rank(entry)) > self.put_stamp,
+                _ => true,
+            }
     }
 
     pub(super) fn live_entries(&self) -> impl Iterator<Item = &'a Entry> {
@@ -148,6 +156,12 @@ impl<'a> Row<'a> {
         };
         base.map(|base| Document::Counter(base + sum)).or(value)
     }
+}
+
+/// The stamp with which a collection's head competes against a plain value under last-write-wins: that of the last
+/// update other than an increment (see [`super::Change::keeps_rank`]).
+pub(super) fn head_rank(entry: &Entry) -> Stamp {
+    if entry.since == Stamp::default() { entry.stamp } else { entry.since }
 }
 
 fn keep_last(runs: &mut BTreeMap<u64, CounterStep>, step: CounterStep) {

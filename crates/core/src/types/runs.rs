@@ -11,13 +11,40 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::object::{Cell, CounterStep, Entry, ObjectState, Writer};
-use crate::time::Stamp;
+use crate::object::{Amount, Cell, CounterStep, Entry, ObjectState, Writer};
+use crate::time::{Stamp, WallTime};
 use crate::version::Dot;
 
 /// Run ids within this distance are assumed to belong to the same actor and slot. The probability of a false
 /// match is 2^-41.
 const MAX_SUCCESSOR_DISTANCE: u64 = 1 << 22;
+
+/// A marker records [`created_at`] as the sequence of this client run, which older releases keep and prune like
+/// any other.
+const CREATION_RUN: u64 = 0;
+
+/// When a `set`, such as that of a restore, created a counter. The value may include increments of any earlier id.
+/// A later `set` doesn't count, because its marker has recorded the ids.
+pub(crate) fn created_at(state: &ObjectState) -> Option<WallTime> {
+    let record = deleted(state).find(|(step, _)| step.run == CREATION_RUN);
+    record.map(|(step, _)| WallTime::from_millis(step.sequence)).or_else(|| {
+        let entries = state.entries();
+        let is_new_counter = steps_in(entries).next().is_some()
+            && !entries.iter().any(|entry| entry.cell.is_marker());
+        let registers = entries.iter().filter(|entry| matches!(entry.cell, Cell::Register(_)));
+        registers.map(|entry| entry.stamp.wall()).max().filter(|_| is_new_counter)
+    })
+}
+
+/// The step that preserves [`created_at`] when a counter is deleted.
+pub(super) fn creation_step(created_at: WallTime) -> CounterStep {
+    CounterStep {
+        writer: Writer::Client,
+        run: CREATION_RUN,
+        sequence: created_at.as_millis(),
+        total: Amount::default(),
+    }
+}
 
 /// The id of the node run that begins with `dot`. For a given actor and slot, ids increase from a
 /// pseudorandom base.

@@ -32,9 +32,21 @@ pub(crate) fn continues_unseen_run(change: &Change) -> bool {
     })
 }
 
-/// Checks the tallies in `change`, whose writers last succeeded or began at `since`.
-pub fn check_tallies(change: &Change, since: WallTime) -> Result<(), TypeError> {
+/// Checks the tallies in `change`, whose writers last succeeded or began at `since`. `dropped_at` is the time of
+/// the bucket's last drop.
+pub fn check_tallies(
+    change: &Change,
+    since: WallTime,
+    dropped_at: Option<WallTime>,
+) -> Result<(), TypeError> {
     let Some(seen) = &change.seen else { return Ok(()) };
+    // There is no margin for clock skew, since that would refuse all new ids for two minutes after each drop.
+    if Some(since) < dropped_at
+        && client_steps(change).any(|step| last_sequence(&seen.state, step.run) == 0)
+    {
+        let message = "this increment's id is older than the bucket's last drop, so the dropped counter may have included it: go on with a new writer";
+        return Err(TypeError::Invalid(message.to_owned()));
+    }
     if client_steps(change).any(|step| may_count_twice(&seen.state, step, since)) {
         let message = "the counter may already include part of this total, since it was set, deleted, restored or copied: go on with a new writer";
         return Err(TypeError::Invalid(message.to_owned()));
@@ -44,17 +56,13 @@ pub fn check_tallies(change: &Change, since: WallTime) -> Result<(), TypeError> 
 
 fn may_count_twice(state: &ObjectState, step: &CounterStep, since: WallTime) -> bool {
     let may_be_later = |stamp: Stamp| stamp.wall().after(MAX_SKEW) >= since;
-    let mut registers =
-        state.entries().iter().filter(|entry| matches!(entry.cell, Cell::Register(_)));
-    let mut markers = state.entries().iter().filter(|entry| entry.cell.is_marker());
+    let registers = state.entries().iter().filter(|entry| matches!(entry.cell, Cell::Register(_)));
+    let markers = state.entries().iter().filter(|entry| entry.cell.is_marker());
     let is_counting = runs::steps_in(state.entries()).any(|other| other.run == step.run);
     match last_sequence(state, step.run) {
         // A first increment is usually new. It can only repeat one from a backup if it is clearly older than
         // the counter.
-        0 if step.sequence <= 1 => {
-            markers.next().is_none()
-                && registers.any(|entry| entry.stamp.wall() > since.after(MAX_SKEW))
-        }
+        0 if step.sequence <= 1 => runs::created_at(state) > Some(since.after(MAX_SKEW)),
         // For example, a restore sets the counter to 40 and knows no runs. The writer's next total, 41, would
         // make it 81. A delete of the restored value can't record the run either.
         0 if registers.chain(markers).any(|entry| may_be_later(entry.stamp)) => true,

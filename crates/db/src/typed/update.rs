@@ -100,7 +100,7 @@ impl<'a> Updater<'a> {
             change.push(None, self.update);
         }
         if let Some(since) = self.update.tally_since() {
-            check_tallies(&change, since)?;
+            self.check_tallies(&change, since)?;
         }
         let ack = put(self.db, self.key.clone(), change).await?;
         let after = Head::from_state(&written_row(&ack)).live(self.db.now()).cloned();
@@ -134,11 +134,9 @@ impl<'a> Updater<'a> {
         let before = object.collect_members(container, &names, &rows);
         update.apply(before.clone())?;
         if let Some(since) = update.tally_since() {
-            for (name, row) in names.iter().zip(&rows) {
-                check_tallies(
-                    &Change { seen: Some(row.seen()), ..row_change(update, name) },
-                    since,
-                )?;
+            for (index, name) in names.iter().enumerate() {
+                let seen = Some(rows.get(index).map_or_else(Seen::default, GetResponse::seen));
+                self.check_tallies(&Change { seen, ..row_change(update, name) }, since)?;
             }
         }
         let mut outcome = UpdateOutcome { before, after: None, ack: None };
@@ -150,6 +148,10 @@ impl<'a> Updater<'a> {
             let old = object.head.live(self.db.now());
             if is_replace || old.is_some_and(|old| old.kind() != update.kind()) {
                 change.edits.push(Edit::Clear(None));
+            } else {
+                let existing = outcome.before.as_ref().map_or(0, Document::len);
+                change.keeps_rank =
+                    only_increments(update) && (rows.is_empty() || existing == names.len());
             }
             change.edits.push(Edit::Write(None, Cell::Head(container)));
             let ack = put(self.db, self.key.clone(), change).await?;
@@ -205,6 +207,11 @@ impl<'a> Updater<'a> {
             result => result?,
         };
         Ok((TypedObject::new(self.db, self.key, head), rows))
+    }
+
+    fn check_tallies(&self, change: &Change, since: WallTime) -> Result<(), TypeError> {
+        let dropped_at = self.db.node.view().lifecycles.drop_times.get(self.key.bucket()).copied();
+        check_tallies(change, since, dropped_at)
     }
 
     fn head_change(&self, object: &TypedObject<'_>) -> Change {
@@ -282,6 +289,16 @@ fn is_add_only(update: &Update) -> bool {
         | Update::Min(_)
         | Update::Max(_)
         | Update::Observe(_) => true,
+    }
+}
+
+/// Whether an update adds nothing but increments to a collection.
+fn only_increments(update: &Update) -> bool {
+    match update {
+        Update::Fields(fields) | Update::Scores(fields) => {
+            fields.values().flatten().all(only_increments)
+        }
+        update => matches!(update, Update::Add { .. } | Update::Tally(_)),
     }
 }
 

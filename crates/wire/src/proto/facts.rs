@@ -14,6 +14,7 @@ use stator_core::membership::facts::{
 use stator_core::object::{BucketName, Generation};
 use stator_core::ring::transfer::MoveReport;
 use stator_core::ring::{Ring, RingVersion};
+use stator_core::time::WallTime;
 
 use super::field::{Field, bucket, byte, required};
 use super::generated::common::RingMessage;
@@ -40,6 +41,7 @@ impl From<&Facts> for FactsMessage {
                 .map(|(name, generation)| GenerationEntry {
                     name: name.as_bytes().clone(),
                     generation: generation.0,
+                    dropped_at: facts.drop_times.get(name).map(|time| time.as_millis()),
                 })
                 .collect(),
             strong_databases: facts.strong_databases.0.into(),
@@ -62,6 +64,11 @@ impl TryFrom<FactsMessage> for Facts {
         let decode_generation = |entry: GenerationEntry| {
             Ok((bucket("facts.generation", entry.name)?, Generation(entry.generation)))
         };
+        let drop_times = facts.generations.iter().filter_map(|entry| {
+            let time = WallTime::from_millis(entry.dropped_at?);
+            Some(bucket("facts.generation", entry.name.clone()).map(|name| (name, time)))
+        });
+        let drop_times = drop_times.collect::<Result<_, _>>()?;
         let decode_bucket = |entry: BucketEntry| {
             let name = bucket("facts.bucket", entry.name)?;
             Ok((name, required("facts.bucket_fact", entry.fact)?.try_into()?))
@@ -84,6 +91,7 @@ impl TryFrom<FactsMessage> for Facts {
                 "facts.generations",
                 facts.generations.into_iter().map(decode_generation),
             )?,
+            drop_times,
             strong_databases: Databases(facts.strong_databases as u16),
             converting: Converting {
                 ring: RingVersion(facts.converting_ring),

@@ -60,10 +60,13 @@ impl Membership {
             return self.reply(requester, Err(AdminError::UnknownBucket(bucket)));
         }
         let (response, quorum) = (AdminResponse::BucketDropped, PushQuorum::MajorityAndAllLive);
-        self.push(
-            self.next_generation(bucket),
-            PushWaiter { requester, response, quorum, deadline: deadline.at() },
-        );
+        let mut facts = self.next_generation(bucket.clone());
+        // An older member would lose the time, and its digest would then differ for ever.
+        if self.with_old_format(self.ring_peers().into_iter().chain([self.config.me])).count() == 0
+        {
+            facts.drop_times.insert(bucket, self.now.wall);
+        }
+        self.push(facts, PushWaiter { requester, response, quorum, deadline: deadline.at() });
     }
 
     pub(super) fn next_generation(&self, bucket: BucketName) -> Facts {

@@ -83,6 +83,73 @@ fn tally_does_not_resurrect_dropped_total() {
     });
 }
 
+#[test]
+fn repeated_first_increment_does_not_resurrect_dropped_total() {
+    run_drill(3, 1, |drill| {
+        let (counter, map) = (key("likes", "counter"), key("likes", "map"));
+        let first = tally(drill, 1, 50);
+        let updates = [(&counter, first.clone()), (&map, in_field(first))];
+        for (key, update) in updates.clone() {
+            drill.update(0, key, update, Expiry::Never);
+        }
+        drill.wait(10);
+        drill.world.send_admin_request(0, AdminRequest::DropBucket(counter.bucket().clone()));
+        drill.wait(10);
+        for (key, update) in updates {
+            assert!(drill.write(1, key, Mutation::Update(update, Expiry::Never)).is_err());
+        }
+        drill.update(1, &counter, tally(drill, 1, 1), Expiry::Never);
+        assert_eq!(drill.get(0, &counter).as_deref(), Ok("1"));
+    });
+}
+
+#[test]
+fn repeated_first_increment_does_not_resurrect_restored_total() {
+    run_drill(3, 1, |drill| {
+        let first = tally(drill, 1, 40);
+        drill.wait(130);
+        for name in ["counter", "map"] {
+            let shape = |update| if name == "map" { in_field(update) } else { update };
+            let key = key("default", name);
+            drill.update(0, &key, shape(Update::Set(Document::Counter(40.into()))), Expiry::Never);
+            drill.write(0, &key, Mutation::Delete).expect("deleted");
+            for _ in 0..2 {
+                let repeat = Mutation::Update(shape(first.clone()), Expiry::Never);
+                assert!(drill.write(1, &key, repeat).is_err(), "{name}");
+                drill.update(0, &key, shape(add(1)), Expiry::Never);
+            }
+        }
+    });
+}
+
+/// The put removes the field's run, so the later increment must not hide the put behind an empty map.
+#[test]
+fn put_wins_over_concurrent_increment_of_field() {
+    // The increment has a read quorum on the majority's side, and is blind on the other.
+    for (put_node, increment_node) in [(2, 0), (0, 2)] {
+        run_drill(3, 1, |drill| {
+            let key = key("redis.0", "post");
+            drill.update(0, &key, in_field(tally(drill, 1, 50)), Expiry::Never);
+            drill.wait(1);
+            drill.split(&[2], 40);
+            drill.wait(15);
+            assert!(overwrite(drill, put_node, &key, None, true));
+            drill.wait(5);
+            let (name, next) = (key.clone(), in_field(tally(drill, 2, 51)));
+            let quorum = QuorumOptions { w: Some(Level::Count(1)), ..QuorumOptions::default() };
+            let increment = async move |db: Db<'_>| {
+                db.with_quorum(quorum).update(&name, &next, Expiry::Never).await
+            };
+            drill.call(increment_node, increment).expect("incremented");
+            drill.wait(90);
+            assert_eq!(drill.get(1, &key).as_deref(), Ok("0"));
+            drill.write(1, &key, Mutation::Delete).expect("deleted");
+            drill.update(1, &key, in_field(add(1)), Expiry::Never);
+            assert_eq!(drill.get(0, &key).as_deref(), Ok(r#"{"field":1}"#));
+        });
+    }
+}
+
 /// A restore or a copy sets the sum, and the writer's next total includes it again.
 #[test]
 fn tally_does_not_count_twice_in_restored_counter() {

@@ -1100,6 +1100,8 @@ pub(crate) struct GenerationEntry {
     pub(crate) name: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "2")]
     pub(crate) generation: u64,
+    #[prost(uint64, optional, tag = "3")]
+    pub(crate) dropped_at: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct ConversionMessage {
