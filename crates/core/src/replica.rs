@@ -299,9 +299,14 @@ impl Replica {
                 .then(|| encoded.decode().ok().map(Box::new))
                 .flatten();
             let state = decoded.or(lazily_decoded.as_deref()).filter(|_| needs_state);
-            self.cache.insert(store_key, encoded, summary.digest, summary.sum_and_count(), || {
-                Some(state?.clone().outline())
-            });
+            self.cache.insert(
+                store_key,
+                key.bucket(),
+                encoded,
+                summary.digest,
+                summary.sum_and_count(),
+                || Some(state?.clone().outline()),
+            );
             if let Some(state) = state {
                 if is_indexed {
                     let is_new = matches!(before, OldState::Absent | OldState::Unknown)

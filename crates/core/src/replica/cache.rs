@@ -9,6 +9,7 @@
 //! step. An entry is removed when its object is deleted or quarantined, or no longer belongs to this node.
 
 mod circular;
+mod shares;
 
 use std::fmt;
 
@@ -18,9 +19,10 @@ use super::StoreKey;
 use crate::collections::KeyHasher;
 use crate::encoded::{EncodedState, Manifest};
 use crate::merkle::TreeSum;
-use crate::object::{ObjectDigest, ObjectState};
+use crate::object::{BucketName, ObjectDigest, ObjectState};
 use crate::protocol::status::CacheCounts;
 use circular::{CircularLog, Header};
+use shares::{ActiveGroups, Group};
 
 /// Maximum size in bytes of a state that is cached with its values. Larger states cache only their versions,
 /// which suffice for writes. Reading a large state from the store is cheap compared with sending it.
@@ -67,7 +69,10 @@ impl Summary {
         self.sum.map(|sum| (sum, self.values))
     }
 
-    fn from_header(Header { digest, sum, len, values }: Header, payload: &[u8]) -> Option<Self> {
+    fn from_header(
+        Header { digest, sum, len, values, .. }: Header,
+        payload: &[u8],
+    ) -> Option<Self> {
         let sum = (sum != TreeSum::default()).then_some(sum);
         let values = if values == UNCOUNTED {
             ObjectState::count_encoded_values(payload).ok()?
@@ -86,6 +91,7 @@ pub(super) struct ObjectCache {
     max_bytes: u64,
     /// How many segments have shrunk to lend their memory, starting with the first.
     lent_segments: usize,
+    active: ActiveGroups,
     hasher: KeyHasher,
     /// A wrapping counter of the bytes that misses have loaded.
     pub(super) loaded_bytes: usize,
@@ -98,7 +104,16 @@ impl ObjectCache {
     pub(super) fn new(max_bytes: u64, hasher: KeyHasher) -> Self {
         let count = (max_bytes / SEGMENT_BYTES).clamp(1, MAX_SEGMENTS);
         let segments = (0..count).map(|_| CircularLog::new(max_bytes / count, hasher)).collect();
-        Self { segments, max_bytes, lent_segments: 0, hasher, loaded_bytes: 0, hits: 0, misses: 0 }
+        Self {
+            segments,
+            max_bytes,
+            lent_segments: 0,
+            active: ActiveGroups::default(),
+            hasher,
+            loaded_bytes: 0,
+            hits: 0,
+            misses: 0,
+        }
     }
 
     /// The most that [`Self::lend`] can free.
@@ -148,29 +163,32 @@ impl ObjectCache {
 
     fn get(&mut self, key: &StoreKey) -> Option<(Header, &[u8])> {
         let (segment, hash) = self.locate(key);
-        let entry = self.segments[segment].get(hash, key.as_bytes());
-        self.hits += u64::from(entry.is_some());
-        entry
+        let (header, payload) = self.segments[segment].get(hash, key.as_bytes())?;
+        self.hits += 1;
+        self.active.record_use(header.group);
+        Some((header, payload))
     }
 
     /// Records the new state of an object. `outline` is called only if the state is large.
     pub(super) fn insert(
         &mut self,
         key: &StoreKey,
+        bucket: &BucketName,
         encoded: &EncodedState,
         digest: ObjectDigest,
         sum_and_count: Option<(TreeSum, u32)>,
         outline: impl FnOnce() -> Option<ObjectState>,
     ) {
-        let (segment, hash) = self.locate(key);
+        let ((segment, hash), group) = (self.locate(key), Group::of(bucket));
         let (segment, bytes) = (&mut self.segments[segment], encoded.as_bytes());
         let (sum, values) = sum_and_count.unwrap_or((TreeSum::default(), UNCOUNTED.into()));
         let values = u8::try_from(values).unwrap_or(UNCOUNTED);
-        let header = Header { digest, sum, len: bytes.len() as u32, values };
+        let header = Header { digest, sum, len: bytes.len() as u32, values, group };
+        self.active.record_write(group, bytes.len().min(MAX_CACHED_STATE_BYTES), self.max_bytes);
         if bytes.len() <= MAX_CACHED_STATE_BYTES {
-            segment.insert(hash, key.as_bytes(), header, bytes);
+            segment.insert(hash, key.as_bytes(), header, bytes, &self.active);
         } else if let Some(outline) = outline() {
-            segment.insert(hash, key.as_bytes(), header, &outline.encode());
+            segment.insert(hash, key.as_bytes(), header, &outline.encode(), &self.active);
         } else {
             segment.remove(hash, key.as_bytes());
         }

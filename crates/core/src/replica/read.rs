@@ -113,7 +113,7 @@ impl Replica {
         self.trees.locate(key)?;
         let digest = encoded.digest();
         let outline = || Some(encoded.decode().ok()?.outline());
-        self.cache.insert(store_key, encoded, digest, None, outline);
+        self.cache.insert(store_key, key.bucket(), encoded, digest, None, outline);
         Some(digest)
     }
 

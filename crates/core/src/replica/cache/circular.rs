@@ -1,8 +1,8 @@
 //! A map from keys to byte rows, stored in a single bounded buffer.
 //!
 //! The buffer is a circular log with second-chance eviction (CLOCK). Rows are appended, and overwrite the
-//! oldest ones once the buffer is full. Reading a row lets it survive the next eviction pass. Rows are not
-//! allocated individually, so millions of them don't fragment the heap. A lookup touches two memory
+//! oldest ones once the buffer is full. A row survives an eviction pass if it was read, or if its bucket is within
+//! its [share](super::shares). Rows are not allocated individually, so millions of them don't fragment the heap. A lookup touches two memory
 //! locations: the index entry and the row.
 //!
 //! ```text
@@ -12,6 +12,7 @@
 
 use hashbrown::HashTable;
 
+use super::shares::{ActiveGroups, GROUP_COUNT, Group};
 use crate::collections::KeyHasher;
 use crate::merkle::TreeSum;
 use crate::object::ObjectDigest;
@@ -29,6 +30,8 @@ const HEADER_LEN: usize = 48;
 const ALIGN: usize = 16;
 /// Maximum number of rows that get a second chance during one allocation.
 const MAX_SECOND_CHANCES: usize = 8;
+/// Maximum number of rows that their buckets' shares save during one allocation. It bounds a write's delay.
+const MAX_PROTECTED_ROWS: usize = 256;
 /// The size of the smallest object's row, in bytes.
 const MIN_ROW_BYTES: usize = 96;
 /// The average size of an index entry, in bytes.
@@ -38,6 +41,8 @@ const INDEX_ENTRY_BYTES: usize = 8;
 const LIVE: u8 = 1;
 /// Flag set when the row is accessed, which gives it a second chance.
 const REFERENCED: u8 = 2;
+/// The row's [`Group`] takes the other bits of its flags.
+const GROUP_SHIFT: u8 = 2;
 
 /// The fixed fields of a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +54,7 @@ pub(super) struct Header {
     pub(super) len: u32,
     /// Number of distinct values in the state.
     pub(super) values: u8,
+    pub(super) group: Group,
 }
 
 /// The position of a row, in units of [`ALIGN`].
@@ -78,6 +84,14 @@ pub(super) struct CircularLog {
     oldest: usize,
     /// The end of the rows written before the last wraparound.
     end: usize,
+    /// The size of each group's live rows.
+    group_bytes: [usize; GROUP_COUNT],
+}
+
+/// How many more rows an allocation may move instead of evicting them.
+struct Moves {
+    referenced: usize,
+    protected: usize,
 }
 
 impl CircularLog {
@@ -92,6 +106,7 @@ impl CircularLog {
             head: 0,
             oldest: 0,
             end: 0,
+            group_bytes: [0; GROUP_COUNT],
         }
     }
 
@@ -111,7 +126,14 @@ impl CircularLog {
 
     /// Writes a row, reusing the key's previous slot if it fits. Rows larger than an eighth of the capacity
     /// are not cached.
-    pub(super) fn insert(&mut self, hash: u64, key: &[u8], header: Header, payload: &[u8]) {
+    pub(super) fn insert(
+        &mut self,
+        hash: u64,
+        key: &[u8],
+        header: Header,
+        payload: &[u8],
+        active: &ActiveGroups,
+    ) {
         let size = (HEADER_LEN + key.len() + payload.len()).next_multiple_of(ALIGN);
         if let Some(row) = self.find(hash, key) {
             let old_size = self.read_u32(row);
@@ -125,7 +147,8 @@ impl CircularLog {
         if size > self.capacity / 8 {
             return;
         }
-        let row = self.allocate(size);
+        let row = self.allocate(size, active);
+        self.group_bytes[usize::from(header.group.0)] += size;
         self.write_row(row, size, key, header, payload);
         let Self { index, bytes, hasher, .. } = self;
         index.insert_unique(hash, RowPos::from_offset(row), |pos| {
@@ -138,8 +161,19 @@ impl CircularLog {
         if let Ok(entry) = index.find_entry(hash, |pos| has_key(bytes, pos.offset(), key)) {
             let row = entry.get().offset();
             entry.remove();
-            bytes[row + FLAGS_OFFSET] = 0;
+            self.release(row);
         }
+    }
+
+    /// Marks a row that has left the index as dead.
+    fn release(&mut self, row: usize) {
+        let (group, size) = (self.group(row), self.read_u32(row));
+        self.group_bytes[usize::from(group.0)] -= size;
+        self.bytes[row + FLAGS_OFFSET] = 0;
+    }
+
+    fn group(&self, row: usize) -> Group {
+        Group(self.bytes[row + FLAGS_OFFSET] >> GROUP_SHIFT)
     }
 
     fn find(&self, hash: u64, key: &[u8]) -> Option<usize> {
@@ -148,11 +182,11 @@ impl CircularLog {
     }
 
     /// Evicts rows until `size` bytes are free, and returns the offset of that space.
-    fn allocate(&mut self, size: usize) -> usize {
-        let mut chances = MAX_SECOND_CHANCES;
+    fn allocate(&mut self, size: usize, active: &ActiveGroups) -> usize {
+        let mut moves = Moves { referenced: MAX_SECOND_CHANCES, protected: MAX_PROTECTED_ROWS };
         while self.oldest - self.head < size {
             if self.oldest < self.end {
-                self.evict_oldest(&mut chances);
+                self.evict_oldest(&mut moves, active);
             } else if self.capacity - self.head >= size {
                 // All rows from before the wraparound have been evicted, so the rest of the buffer is free.
                 self.oldest = self.capacity;
@@ -169,23 +203,26 @@ impl CircularLog {
     }
 
     /// Evicts the oldest row, or moves it to the head if it gets a second chance.
-    fn evict_oldest(&mut self, chances: &mut usize) {
+    fn evict_oldest(&mut self, moves: &mut Moves, active: &ActiveGroups) {
         let row = self.oldest;
         let (size, flags) = (self.read_u32(row), self.bytes[row + FLAGS_OFFSET]);
         self.oldest += size;
         if flags & LIVE == 0 {
             return;
         }
-        let hash = self.hasher.hash(key_at(&self.bytes, row));
+        let (hash, group) = (self.hasher.hash(key_at(&self.bytes, row)), self.group(row));
+        let is_protected =
+            self.group_bytes[usize::from(group.0)] <= active.share(group, self.capacity);
+        let remaining = if is_protected { &mut moves.protected } else { &mut moves.referenced };
         let mut entry =
             self.index.find_entry(hash, |pos| pos.offset() == row).expect("live rows are indexed");
-        if flags & REFERENCED == 0 || *chances == 0 {
+        if flags & REFERENCED == 0 && !is_protected || *remaining == 0 {
             entry.remove();
-            return;
+            return self.release(row);
         }
-        *chances -= 1;
+        *remaining -= 1;
         *entry.get_mut() = RowPos::from_offset(self.head);
-        self.bytes[row + FLAGS_OFFSET] = LIVE;
+        self.bytes[row + FLAGS_OFFSET] &= !REFERENCED;
         self.bytes.copy_within(row..row + size, self.head);
         self.head += size;
     }
@@ -196,7 +233,7 @@ impl CircularLog {
         let sum = TreeSum::from_bits(u128::from_ne_bytes(sum));
         let (len, values) =
             (self.read_u32(row + STATE_LEN_OFFSET) as u32, self.bytes[row + VALUES_OFFSET]);
-        Header { digest: ObjectDigest::new(digest), sum, len, values }
+        Header { digest: ObjectDigest::new(digest), sum, len, values, group: self.group(row) }
     }
 
     fn write_row(&mut self, row: usize, size: usize, key: &[u8], header: Header, payload: &[u8]) {
@@ -207,7 +244,8 @@ impl CircularLog {
             .copy_from_slice(&(payload.len() as u32).to_ne_bytes());
         bytes[KEY_LEN_OFFSET..KEY_LEN_OFFSET + 2]
             .copy_from_slice(&(key.len() as u16).to_ne_bytes());
-        (bytes[FLAGS_OFFSET], bytes[VALUES_OFFSET]) = (LIVE, header.values);
+        (bytes[FLAGS_OFFSET], bytes[VALUES_OFFSET]) =
+            (LIVE | header.group.0 << GROUP_SHIFT, header.values);
         bytes[DIGEST_OFFSET..DIGEST_OFFSET + 16].copy_from_slice(header.digest.as_bytes());
         bytes[SUM_OFFSET..SUM_OFFSET + 16].copy_from_slice(&header.sum.to_bits().to_ne_bytes());
         bytes[HEADER_LEN..HEADER_LEN + key.len()].copy_from_slice(key);
@@ -221,7 +259,7 @@ impl CircularLog {
     pub(super) fn check_invariants(&self) {
         assert!(self.bytes.len() <= self.capacity, "the log stays within its capacity");
         assert!(self.head <= self.oldest, "new rows never overwrite unevicted ones");
-        let mut live = 0;
+        let (mut live, mut group_bytes) = (0, [0; GROUP_COUNT]);
         for (mut row, end) in [(0, self.head), (self.oldest, self.end)] {
             while row < end {
                 if self.bytes[row + FLAGS_OFFSET] & LIVE != 0 {
@@ -229,6 +267,7 @@ impl CircularLog {
                         .find(self.hasher.hash(key_at(&self.bytes, row)), key_at(&self.bytes, row));
                     assert_eq!(indexed, Some(row), "live rows are indexed");
                     live += 1;
+                    group_bytes[usize::from(self.group(row).0)] += self.read_u32(row);
                 }
                 let size = self.read_u32(row);
                 assert!((HEADER_LEN..=end - row).contains(&size), "rows are contiguous");
@@ -236,6 +275,7 @@ impl CircularLog {
             }
         }
         assert_eq!(live, self.index.len(), "only live rows are indexed");
+        assert_eq!(group_bytes, self.group_bytes);
     }
 }
 

@@ -18,6 +18,10 @@ use crate::token::Partition;
 const CACHE_BYTES: u64 = 1 << 20;
 const PARTITION: Partition = Partition::new(0);
 
+fn carts() -> BucketName {
+    object("carts", b"a").bucket().clone()
+}
+
 /// An operation on one of a few objects.
 #[derive(Clone, Debug)]
 enum Op {
@@ -228,9 +232,14 @@ fn memory_is_bounded() {
     let mut cache = ObjectCache::new(BYTES, KeyHasher::default());
     for number in 0..200_000_u64 {
         let key = object("carts", &number.to_be_bytes());
-        cache.insert(&StoreKey::for_object(&key), &encoded, encoded.digest(), None, || {
-            Some(state.clone().outline())
-        });
+        cache.insert(
+            &StoreKey::for_object(&key),
+            &carts(),
+            &encoded,
+            encoded.digest(),
+            None,
+            || Some(state.clone().outline()),
+        );
     }
     assert!(cache.counts().bytes <= BYTES);
     let store_key = |number: u64| StoreKey::for_object(&object("carts", &number.to_be_bytes()));
@@ -246,10 +255,13 @@ fn distinguishes_keys_with_same_token() {
     let (key, other, longer) = (store_key(b"a"), store_key(b"b"), store_key(b"ab"));
     let (mut cache, (encoded, state)) =
         (ObjectCache::new(CACHE_BYTES, KeyHasher::default()), state(10));
-    cache.insert(&key, &encoded, encoded.digest(), None, || Some(state.clone().outline()));
+    cache
+        .insert(&key, &carts(), &encoded, encoded.digest(), None, || Some(state.clone().outline()));
     assert_eq!(cache.state(&key), Some((encoded.clone(), encoded.digest())));
     assert_eq!((cache.state(&other), cache.digest(&longer)), (None, None));
-    cache.insert(&longer, &encoded, encoded.digest(), None, || Some(state.clone().outline()));
+    cache.insert(&longer, &carts(), &encoded, encoded.digest(), None, || {
+        Some(state.clone().outline())
+    });
     assert!(cache.state(&key).is_some() && cache.state(&longer).is_some());
     cache.remove(&longer);
     assert!(cache.state(&key).is_some() && cache.state(&longer).is_none());
@@ -260,7 +272,9 @@ fn zero_capacity_caches_nothing() {
     let (encoded, state) = state(10);
     let mut cache = ObjectCache::new(0, KeyHasher::default());
     let store_key = StoreKey::for_object(&object("carts", b"a"));
-    cache.insert(&store_key, &encoded, encoded.digest(), None, || Some(state.clone().outline()));
+    cache.insert(&store_key, &carts(), &encoded, encoded.digest(), None, || {
+        Some(state.clone().outline())
+    });
     assert_eq!(cache.digest(&store_key), None);
 }
 
@@ -272,8 +286,9 @@ fn caches_small_states_fully_and_large_ones_as_outlines() {
     for bytes in [10, MAX_CACHED_STATE_BYTES + 1, 1000, 990, 11, 20, MAX_CACHED_STATE_BYTES * 20, 0]
     {
         let (encoded, state) = state(bytes);
-        cache
-            .insert(&store_key, &encoded, encoded.digest(), None, || Some(state.clone().outline()));
+        cache.insert(&store_key, &carts(), &encoded, encoded.digest(), None, || {
+            Some(state.clone().outline())
+        });
         let expected = (bytes < MAX_CACHED_STATE_BYTES).then(|| encoded.clone());
         assert_eq!(
             cache.state(&store_key),
@@ -320,11 +335,39 @@ fn lent_memory_is_free_until_it_is_returned() {
         cache.lend(lent);
         for number in 0..20_000 {
             let key = object("carts", &u32::to_be_bytes(number));
-            cache.insert(key.store_key(), &encoded, encoded.digest(), None, || None);
+            cache.insert(key.store_key(), &carts(), &encoded, encoded.digest(), None, || None);
         }
         cache.counts().bytes
     };
     assert!(fill(0) > BYTES * 7 / 8);
     assert!(fill(5 << 20) <= 3 << 20);
     assert!(fill(0) > BYTES * 7 / 8);
+}
+
+#[test]
+fn bulk_load_evicts_only_idle_neighbours() {
+    const BYTES: u64 = 2 << 20;
+    let (mut cache, (encoded, _)) = (ObjectCache::new(BYTES, KeyHasher::default()), state(1000));
+    let key = |bucket, number| object(bucket, &u32::to_be_bytes(number));
+    let insert = |cache: &mut ObjectCache, bucket, number| {
+        let key = key(bucket, number);
+        cache.insert(key.store_key(), key.bucket(), &encoded, encoded.digest(), None, || None);
+    };
+    for number in 0..200 {
+        insert(&mut cache, "idle", number);
+        insert(&mut cache, "light", number);
+    }
+    // The light bucket reads one of its objects for each time that the load fills the cache.
+    for number in 0..40_000 {
+        insert(&mut cache, "load", number);
+        if number % 2_000 == 0 {
+            cache.digest(key("light", 0).store_key());
+        }
+    }
+    cache.check_invariants();
+    let mut cached = |bucket, count| {
+        (0..count).filter(|&number| cache.digest(key(bucket, number).store_key()).is_some()).count()
+    };
+    assert_eq!([cached("light", 200), cached("idle", 200)], [200, 0]);
+    assert!(cached("load", 40_000) > 1_400, "the load gets the rest");
 }

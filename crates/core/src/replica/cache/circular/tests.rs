@@ -13,7 +13,13 @@ fn key(number: u16) -> Vec<u8> {
 
 fn header(number: u8) -> Header {
     let sum = TreeSum::from_bits(u128::from(number) << 70);
-    Header { digest: ObjectDigest::new([number; 16]), sum, len: u32::from(number) * 3, values: 1 }
+    Header {
+        digest: ObjectDigest::new([number; 16]),
+        sum,
+        len: u32::from(number) * 3,
+        values: 1,
+        group: Group(0),
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -49,7 +55,7 @@ proptest! {
             match op {
                 Op::Insert { number, bytes } => {
                     let (key, payload) = (key(number), vec![tag; bytes]);
-                    log.insert(hash_of(&key), &key, header(tag), &payload);
+                    log.insert(hash_of(&key), &key, header(tag), &payload, &ActiveGroups::default());
                     model.insert(number, (header(tag), payload));
                 }
                 Op::Get { number } => {
@@ -78,7 +84,7 @@ proptest! {
 
 fn insert(log: &mut CircularLog, number: u16) {
     let key = key(number);
-    log.insert(hash_of(&key), &key, header(1), &[7; 100]);
+    log.insert(hash_of(&key), &key, header(1), &[7; 100], &ActiveGroups::default());
 }
 
 fn contains(log: &mut CircularLog, number: u16) -> bool {
@@ -112,13 +118,13 @@ fn row_is_updated_in_place_if_it_fits() {
     let mut log = CircularLog::new(20_000, KeyHasher::default());
     let key = key(1);
     for bytes in [100, 90, 60, 100] {
-        log.insert(hash_of(&key), &key, header(1), &vec![7; bytes]);
+        log.insert(hash_of(&key), &key, header(1), &vec![7; bytes], &ActiveGroups::default());
     }
     let initial_head = log.head;
-    log.insert(hash_of(&key), &key, header(1), &[7; 150]);
+    log.insert(hash_of(&key), &key, header(1), &[7; 150], &ActiveGroups::default());
     assert!(log.head > initial_head, "a larger row needs a new slot");
     let grown_head = log.head;
-    log.insert(hash_of(&key), &key, header(1), &[7; 10]);
+    log.insert(hash_of(&key), &key, header(1), &[7; 10], &ActiveGroups::default());
     assert!(log.head > grown_head, "a much smaller row gets a new slot");
     assert_eq!(log.index.len(), 1);
 }
@@ -127,7 +133,7 @@ fn row_is_updated_in_place_if_it_fits() {
 #[should_panic(expected = "live rows are indexed")]
 fn unindexed_row_is_detected() {
     let (mut log, key) = (CircularLog::new(1 << 12, KeyHasher::default()), [1; 16]);
-    log.insert(hash_of(&key), &key, header(1), &[7; 10]);
+    log.insert(hash_of(&key), &key, header(1), &[7; 10], &ActiveGroups::default());
     log.index.clear();
     log.check_invariants();
 }
