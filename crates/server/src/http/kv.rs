@@ -13,6 +13,8 @@ mod siblings;
 pub(super) mod strong;
 mod typed;
 
+use std::cell::RefCell;
+
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
@@ -29,12 +31,13 @@ use crate::http::query::{GET_PARAMS, KEYED_PARAMS, QueryParams};
 
 const OBJECT_METHODS: &str = "GET, HEAD, PUT, POST, DELETE";
 
-/// `/v1/kv/{bucket}/{key}`, or the listing of `/v1/kv/{bucket}`.
+/// `/v1/kv/{bucket}/{key}`, or the listing of `/v1/kv/{bucket}`. All but a plain get is boxed, since this future is
+/// copied several times.
 pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
     let target = Target::from_request(&request);
     let key = match target.resource("/v1/kv/", api.config.max_key_bytes) {
         Ok(Resource::Bucket(bucket)) if matches!(*request.method(), Method::GET | Method::HEAD) => {
-            return listing::handle(api, bucket, target, request.headers()).await;
+            return Box::pin(listing::handle(api, bucket, target, request.headers())).await;
         }
         Ok(Resource::Bucket(bucket)) if request.method() == Method::DELETE => {
             return Box::pin(prefix_delete::handle(api, bucket, target)).await;
@@ -58,10 +61,10 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
                 None => get::get(&api, key?, &params, request.headers()).await,
             }
         }
-        Method::PUT => put::put(&api, key?, request).await,
+        Method::PUT => Box::pin(put::put(&api, key?, request)).await,
         Method::DELETE => {
             let params = QueryParams::parse(target.query, KEYED_PARAMS)?;
-            put::delete(&api, key?, &params, request.headers()).await
+            Box::pin(put::delete(&api, key?, &params, request.headers())).await
         }
         Method::POST => Box::pin(post::post(&api, key?, request)).await,
         _ => Err(Problem::method_not_allowed(request.method(), OBJECT_METHODS)),
@@ -112,8 +115,16 @@ fn ack_response(reply: &PutResponse) -> Response {
 /// Builds the `Stator-Replicas` header: the replicas that responded, and how many exist if that is fewer than
 /// the bucket's N.
 fn replicas_header(counts: ReplicaCounts, intent: Intent) -> HeaderValue {
-    let replicas = documents::Replicas::new(counts, intent);
-    headers::formatted(format_args!("{replicas}"))
+    thread_local! {
+        /// Most responses have the same counts as the one before.
+        static LAST: RefCell<Option<((ReplicaCounts, Intent), HeaderValue)>> = const { RefCell::new(None) };
+    }
+    LAST.with_borrow_mut(|last| {
+        last.take_if(|(key, _)| *key != (counts, intent));
+        let format =
+            || headers::formatted(format_args!("{}", documents::Replicas::new(counts, intent)));
+        last.get_or_insert_with(|| ((counts, intent), format())).1.clone()
+    })
 }
 
 /// Rejects unsupported preconditions rather than ignoring them. Replicas don't agree on an order of writes,

@@ -10,8 +10,8 @@ fn system_time(at: WallTime) -> SystemTime {
 }
 
 /// Formats a time as an HTTP date, for `Last-Modified`.
-pub(super) fn http_date(at: WallTime) -> String {
-    httpdate::fmt_http_date(system_time(at))
+pub(super) fn http_date(at: WallTime) -> httpdate::HttpDate {
+    system_time(at).into()
 }
 
 /// Formats a time for JSON: RFC 3339 in UTC, with millisecond precision.

@@ -53,7 +53,7 @@ fn invalid_context(detail: &str) -> Problem {
 }
 
 pub(super) fn context_value(context: &SealedContext) -> HeaderValue {
-    HeaderValue::from_str(&context::encode(context)).expect("base64url is a valid header value")
+    HeaderValue::try_from(context::encode(context)).expect("base64url is a valid header value")
 }
 
 /// Parses the metadata in a put's headers. `Content-Encoding` is rejected: values are stored verbatim, so
@@ -205,6 +205,5 @@ pub(in crate::http) fn sibling_etag(sibling: &Sibling) -> String {
 
 /// Builds the `Last-Modified` header value for a version.
 pub(super) fn last_modified(sibling: &Sibling) -> HeaderValue {
-    let date = timestamp::http_date(sibling.stamp.wall());
-    HeaderValue::from_str(&date).expect("a date is a valid header value")
+    formatted(format_args!("{}", timestamp::http_date(sibling.stamp.wall())))
 }
