@@ -38,6 +38,7 @@ pub(crate) const SETTINGS: &[SettingSpec] = &[
     SettingSpec { name: "peer", default: "127.0.0.1:7410" },
     SettingSpec { name: "http", default: "127.0.0.1:7411" },
     SettingSpec { name: "resp", default: "127.0.0.1:7412" },
+    SettingSpec { name: "admin_port", default: "" },
     SettingSpec { name: "tls", default: "optional" },
     SettingSpec { name: "tls_cert", default: "" },
     SettingSpec { name: "tls_key", default: "" },

@@ -98,6 +98,8 @@ spec:
             - { name: STATOR_NAME, value: $(POD_NAME) }
             # /readyz fails first, and the ports stay open until services have taken the pod out.
             - { name: STATOR_SHUTDOWN_DELAY, value: 10s }
+            # Probes get through there while clients flood the other ports.
+            - { name: STATOR_ADMIN_PORT, value: "7413" }
             - { name: STATOR_ADVERTISE, value: $(POD_NAME).stator.$(POD_NAMESPACE).svc }
             # Not as a file: fsGroup would let its group read it, and Stator refuses such a file.
             - name: STATOR_SECRET
@@ -117,20 +119,21 @@ spec:
             - { name: peer, containerPort: 7410 }
             - { name: http, containerPort: 7411 }
             - { name: resp, containerPort: 7412 }
+            - { name: admin, containerPort: 7413 }
           # The probes need no user, and the kubelet doesn't verify certificates.
           # A damaged store is salvaged before the node answers: up to two hours are granted.
           startupProbe:
-            httpGet: { path: /livez, port: http, scheme: HTTPS }
+            httpGet: { path: /livez, port: admin, scheme: HTTPS }
             periodSeconds: 5
             failureThreshold: 1440
           livenessProbe:
-            httpGet: { path: /livez, port: http, scheme: HTTPS }
+            httpGet: { path: /livez, port: admin, scheme: HTTPS }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           # Also fails while the pod has no quorum, or is being filled, which holds up the eviction of other pods.
           readinessProbe:
-            httpGet: { path: "/readyz?strict=true", port: http, scheme: HTTPS }
+            httpGet: { path: "/readyz?strict=true", port: admin, scheme: HTTPS }
             periodSeconds: 5
             timeoutSeconds: 3
           resources:

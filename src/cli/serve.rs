@@ -52,6 +52,9 @@ pub(crate) struct ServeArgs {
     /// The address to listen on for the Redis protocol; '' disables it
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) resp: Option<String>,
+    /// A second HTTP port on the address of --http, so that probes and operators needn't queue behind clients
+    #[arg(long, value_name = "PORT")]
+    pub(crate) admin_port: Option<String>,
     /// Whether clients may connect without TLS if there is a certificate: optional or required
     #[arg(long, value_name = "WHEN")]
     pub(crate) tls: Option<String>,

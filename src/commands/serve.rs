@@ -14,7 +14,7 @@ use stator_node::{
 };
 use stator_server::tls::Identity;
 use stator_server::{
-    AccessControl, Audit, FreezeDetector, HttpConfig, NativeConfig, RespConfig, Tls,
+    AccessControl, Audit, FreezeDetector, HttpConfig, HttpListeners, NativeConfig, RespConfig, Tls,
 };
 use stator_store::{DiskSettings, file_system};
 use stator_wire::secret::{Keyring, Secret};
@@ -122,6 +122,7 @@ fn check_distinct_addresses(settings: &Settings) -> Result<(), Failure> {
     if let RespListener::Explicit(address) = settings.resp {
         listeners.push(("--resp", address));
     }
+    listeners.extend(settings.admin_address().map(|address| ("--admin-port", address)));
     for (index, (flag, address)) in listeners.iter().enumerate() {
         let conflicts = |(_, other): &&(&str, SocketAddr)| address.port() != 0 && other == address;
         if let Some((other, _)) = listeners[..index].iter().find(conflicts) {
@@ -132,6 +133,14 @@ fn check_distinct_addresses(settings: &Settings) -> Result<(), Failure> {
     Ok(())
 }
 
+async fn listen_for_http(address: SocketAddr, flag: &str) -> Result<TcpListener, Failure> {
+    TcpListener::bind(address).await.map_err(|error| {
+        Failure::new(format!("can't listen on {address} for HTTP: {error}")).with_advice(format!(
+            "stop the program that uses the port, or choose another address with {flag}"
+        ))
+    })
+}
+
 async fn serve(
     settings: &Settings,
     secret: &SecretSource,
@@ -140,11 +149,10 @@ async fn serve(
     is_empty: bool,
 ) -> Result<StopReason, Failure> {
     let exporter = Exporter::start(settings)?;
-    let listener = TcpListener::bind(settings.http).await.map_err(|error| {
-        Failure::new(format!("can't listen on {} for HTTP: {error}", settings.http)).with_advice(
-            "stop the program that uses the port, or choose another address with --http",
-        )
-    })?;
+    let mut listeners = HttpListeners::from(listen_for_http(settings.http, "--http").await?);
+    if let Some(address) = settings.admin_address() {
+        listeners.admin = Some(listen_for_http(address, "--admin-port").await?);
+    }
     let resp_listener = listen_for_resp(settings.resp).await?;
     let bound_at = std::time::Instant::now();
     let mut config = node_config(settings, secret);
@@ -175,7 +183,7 @@ async fn serve(
     let (shutdown_tx, shutdown_rx) = watch::channel(());
     let mut apis = JoinSet::new();
     apis.spawn(stator_server::serve(
-        listener,
+        listeners,
         node.handle().for_api(Api::Http),
         http.clone(),
         wait_for_shutdown(shutdown_rx.clone()),

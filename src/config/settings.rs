@@ -74,6 +74,7 @@ pub(crate) struct Settings {
     pub(crate) peer: SocketAddr,
     pub(crate) http: SocketAddr,
     pub(crate) resp: RespListener,
+    admin_port: Option<u16>,
     /// `None` if TLS is disabled.
     pub(crate) tls: Option<TlsSettings>,
     /// The path of the audit log, if enabled.
@@ -154,6 +155,12 @@ impl Settings {
                 parse_listen_address,
             )?,
             resp: parse_resp_listener(layers)?,
+            admin_port: parse_setting(
+                layers,
+                "admin_port",
+                "write only a port, such as 7413: the address is that of --http",
+                |text| if text.is_empty() { Some(None) } else { text.parse().ok().map(Some) },
+            )?,
             tls: TlsSettings::parse(layers)?,
             audit_log: path_setting(layers, "audit_log")?,
             audit_writes: parse_setting(layers, "audit_writes", "write true or false", parse_bool)?,
@@ -330,6 +337,13 @@ impl Settings {
             ));
         }
         Ok(())
+    }
+
+    /// The second HTTP listener. It has the first one's IP address, so the same access rules fit both.
+    pub(crate) fn admin_address(&self) -> Option<SocketAddr> {
+        let mut address = self.http;
+        address.set_port(self.admin_port?);
+        Some(address)
     }
 
     /// The addresses on which remote clients can connect without TLS.

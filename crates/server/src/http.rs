@@ -57,7 +57,7 @@ mod top;
 mod usage_snapshot;
 mod users;
 
-pub use connection::{serve, serve_with_limits};
+pub use connection::{HttpListeners, serve, serve_with_limits};
 
 use std::time::Duration;
 

@@ -32,7 +32,7 @@ mod workers;
 pub use access::{AccessControl, Audit};
 pub use backend::{Backend, BackendFuture};
 pub use freeze::FreezeDetector;
-pub use http::{HttpConfig, serve, serve_with_limits};
+pub use http::{HttpConfig, HttpListeners, serve, serve_with_limits};
 pub use listener::ConnectionLimits;
 pub use memory::Memory;
 pub use native::NativeConfig;

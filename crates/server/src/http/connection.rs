@@ -17,6 +17,7 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use hyper::server::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -51,6 +52,9 @@ const MAX_HEADER_LIST_BYTES: u32 = 128 * 1024;
 /// The maximum number of concurrent requests per HTTP/2 connection.
 const MAX_STREAMS: u32 = 128;
 
+/// The limit of connections to the admin port.
+const MAX_ADMIN_CONNECTIONS: usize = 256;
+
 /// How long a connection beyond the limit may take to begin its request.
 const SPARE_HEAD_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a connection beyond the limit may stay open.
@@ -65,23 +69,37 @@ const TLS_REQUIRED: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/pla
     Content-Length: 48\r\nConnection: close\r\n\r\n\
     This port requires TLS: use https:// in the URL\n";
 
+#[derive(Debug)]
+pub struct HttpListeners {
+    pub clients: TcpListener,
+    /// Serves the same API. It has its own backlog, and its connections don't wait for a shard, so probes and
+    /// operators get through a flood of connections.
+    pub admin: Option<TcpListener>,
+}
+
+impl From<TcpListener> for HttpListeners {
+    fn from(clients: TcpListener) -> Self {
+        Self { clients, admin: None }
+    }
+}
+
 /// Serves HTTP until `shutdown` resolves, then lets in-flight requests finish. Active keep-alive connections
 /// close after their next response; idle ones are closed directly.
 pub async fn serve(
-    listener: TcpListener,
+    listeners: impl Into<HttpListeners>,
     backend: impl Backend,
     config: HttpConfig,
     shutdown: impl Future<Output = ()> + Send,
 ) -> io::Result<()> {
     let (limits, shutdown) = (ConnectionLimits::default(), Box::pin(shutdown));
-    serve_with_limits(limits, listener, Arc::new(backend), config, shutdown).await
+    serve_with_limits(limits, listeners.into(), Arc::new(backend), config, shutdown).await
 }
 
 /// Like [`serve`], but with custom limits. Boxed and non-generic, so that it is compiled once here rather
 /// than in every calling crate.
 pub fn serve_with_limits(
     limits: ConnectionLimits,
-    listener: TcpListener,
+    listeners: HttpListeners,
     backend: Arc<dyn Backend>,
     config: HttpConfig,
     shutdown: BoxFuture<'_, ()>,
@@ -105,20 +123,29 @@ pub fn serve_with_limits(
                 }
             }
         };
-        let runtime = || api.backend.runtime();
-        let freezes = &api.config.freezes;
-        let connections = listener::accept(
-            &listener,
-            freezes,
-            limits,
-            shutdown,
-            SERVICE_UNAVAILABLE,
-            runtime,
-            serve,
-        )
-        .await;
-        drop((listener, closing_tx, api));
-        listener::drain(connections, limits).await;
+        let (shutdown, freezes) = (shutdown.shared(), &api.config.freezes);
+        let accept = async |listener: Option<TcpListener>, limits, uses_shards: bool| {
+            let Some(listener) = listener else { return JoinSet::new() };
+            let (shutdown, runtime) =
+                (shutdown.clone(), || api.backend.runtime().filter(|_| uses_shards));
+            listener::accept(
+                &listener,
+                freezes,
+                limits,
+                shutdown,
+                SERVICE_UNAVAILABLE,
+                runtime,
+                &serve,
+            )
+            .await
+        };
+        let admin_limits = ConnectionLimits { max_connections: MAX_ADMIN_CONNECTIONS, ..limits };
+        let (clients, admins) = tokio::join!(
+            accept(Some(listeners.clients), limits, true),
+            accept(listeners.admin, admin_limits, false)
+        );
+        drop((closing_tx, api));
+        tokio::join!(listener::drain(clients, limits), listener::drain(admins, limits));
         Ok(())
     })
 }

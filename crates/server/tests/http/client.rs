@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
-use stator_server::{Backend, ConnectionLimits, HttpConfig};
+use stator_server::{Backend, ConnectionLimits, HttpConfig, HttpListeners};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
@@ -30,10 +30,22 @@ impl Api {
         limits: ConnectionLimits,
     ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        Self::with_listeners(backend, config, limits, listener.into())
+    }
+
+    /// Sends requests to the admin port, if there is one.
+    pub(crate) fn with_listeners(
+        backend: Arc<impl Backend>,
+        config: HttpConfig,
+        limits: ConnectionLimits,
+        listeners: HttpListeners,
+    ) -> Self {
+        let listener = listeners.admin.as_ref().unwrap_or(&listeners.clients);
         let address = listener.local_addr().expect("it is bound");
         let (stop, stopped) = oneshot::channel();
         let shutdown = Box::pin(async move { drop(stopped.await) });
-        let serving = stator_server::serve_with_limits(limits, listener, backend, config, shutdown);
+        let serving =
+            stator_server::serve_with_limits(limits, listeners, backend, config, shutdown);
         Self { address, stop: Some(stop), server_task: tokio::spawn(serving) }
     }
 

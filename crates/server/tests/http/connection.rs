@@ -228,3 +228,18 @@ async fn http2_works_with_prior_knowledge() {
     drop(client);
     let _ = connection.await;
 }
+
+#[tokio::test]
+async fn admin_port_does_not_wait_for_shards() {
+    // Nothing drives this runtime, so it looks hung.
+    let shard = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+    let fake = Fake::new();
+    fake.runtime.get_or_init(|| shard.handle().clone());
+    let bind = async || tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let listeners =
+        stator_server::HttpListeners { clients: bind().await, admin: Some(bind().await) };
+    let api =
+        Api::with_listeners(fake, HttpConfig::default(), ConnectionLimits::default(), listeners);
+    assert_eq!(api.get("/livez").await.status, 200);
+    shard.shutdown_background();
+}

@@ -1,6 +1,6 @@
 //! A fake node that records requests and returns scripted responses.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,6 +28,7 @@ use stator_core::token::PartitionCount;
 use stator_core::version::Dot;
 use stator_node::{Readiness, TopKeys};
 use stator_server::backend::{Backend, BackendFuture, OperationFuture};
+use tokio::runtime::Handle;
 
 use crate::gate::Gate;
 
@@ -37,6 +38,8 @@ type Handler<Q, A> = Mutex<Box<dyn FnMut(&Q) -> A + Send>>;
 
 pub(crate) struct Fake {
     pub(crate) gate: Gate,
+    /// The runtime of the node's shard.
+    pub(crate) runtime: OnceLock<Handle>,
     operations: Mutex<Vec<(Operation, Duration)>>,
     admin_requests: Mutex<Vec<AdminRequest>>,
     handler: Handler<Operation, ClientResult>,
@@ -56,6 +59,7 @@ impl Fake {
         Arc::new(Self {
             gate: Gate::open(),
             operations: Mutex::default(),
+            runtime: OnceLock::new(),
             admin_requests: Mutex::default(),
             handler: Mutex::new(Box::new(|operation| Ok(default_response(operation)))),
             admin_handler: Mutex::new(Box::new(|_| Err(AdminError::Busy))),
@@ -211,6 +215,10 @@ impl Backend for Fake {
 
     fn view(&self) -> Arc<View> {
         Arc::new(self.view.lock().clone())
+    }
+
+    fn runtime(&self) -> Option<Handle> {
+        self.runtime.get().cloned()
     }
 
     fn readiness(&self) -> Readiness {
