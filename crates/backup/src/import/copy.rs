@@ -68,7 +68,7 @@ impl BucketCopy {
             loop {
                 let (started, is_first) = (Instant::now(), complete_until.get().is_none());
                 match session.pass(is_first || is_last).await? {
-                    Ok(()) if is_last => return session.finish(),
+                    Ok(()) if is_last => return Ok(()),
                     Err(incomplete) if is_last => return Err(incomplete),
                     Ok(()) if is_first => {
                         progress.note("the copy has caught up, and follows later changes: stop it with Ctrl-C once nothing writes to the source");

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use serde_json::Value;
-use stator_client::types::{Document, Kind, Update, json};
+use stator_client::types::{Document, Kind, TypedObject, Update, json};
 use stator_client::{
     Client, ClientError, Context, Expiry, ObjectName, Outcome, RingClient, RingOptions,
     StoredValue, human,
@@ -85,6 +85,8 @@ pub(super) struct Store {
     buckets: Buckets,
     /// The operation's name in error messages.
     pub(super) operation: &'static str,
+    /// Whether to repeat a collection's update whose response was lost. That could undo another client's delete.
+    pub(super) retries_updates: bool,
     rules: Mutex<HashMap<Bytes, BucketRules>>,
     /// The buckets that have reached their `max_bytes`.
     full_buckets: Mutex<HashSet<Bytes>>,
@@ -96,6 +98,7 @@ impl Store {
             client,
             buckets,
             operation: "import",
+            retries_updates: true,
             rules: Mutex::default(),
             full_buckets: Mutex::default(),
         }
@@ -216,6 +219,21 @@ impl Store {
         Ok(())
     }
 
+    pub(super) async fn update(
+        &self,
+        object: &TypedObject,
+        update: &Update,
+    ) -> Result<(), ClientError> {
+        let send = || async {
+            if self.retries_updates {
+                object.update(update).await
+            } else {
+                object.update_once(update).await
+            }
+        };
+        files::retry(send).await.map(drop)
+    }
+
     /// Stores a large collection in several requests. The first part replaces the object, and the rest add
     /// their members to it.
     async fn put_in_parts(
@@ -241,7 +259,7 @@ impl Store {
         let typed = RingClient::new(RingOptions::new(self.client.endpoint().clone()))
             .typed(name.bucket, name.key);
         for update in parts.map(Update::with_members_of) {
-            files::retry(|| typed.update_once(&update)).await?;
+            self.update(&typed, &update).await?;
         }
         // Reapply the expiry: if the object expired midway, later parts recreated it without one.
         if let Expiry::At(at) = expiry {

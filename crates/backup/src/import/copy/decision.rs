@@ -47,14 +47,23 @@ fn state_hash(values: &[StoredValue]) -> Hash {
     values.iter().map(hash).fold(0, Hash::wrapping_add)
 }
 
-pub(super) fn unix_seconds(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+fn unix_millis(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
+}
+
+/// The time at which to judge whether a key's copy is live: when the source last wrote the key.
+///
+/// For example, a copied session expires at 12:30. If the source renewed it at 12:20 and the target is empty at 12:40,
+/// the application may have deleted it at 12:25. A write from 12:35 is newer than any such delete.
+pub(super) fn write_time(source: &[StoredValue], now: SystemTime) -> SystemTime {
+    let parse = |value: &StoredValue| humantime::parse_rfc3339(value.written_at.as_ref()?).ok();
+    source.iter().filter_map(parse).max().map_or(now, |time| time.min(now))
 }
 
 /// See [`Entry::expires_at`].
 fn last_expiry(values: &[StoredValue]) -> u64 {
     let expiry = |value: &StoredValue| {
-        if let Expiry::At(at) = value.expiry { unix_seconds(at) } else { u64::MAX }
+        if let Expiry::At(at) = value.expiry { unix_millis(at) } else { u64::MAX }
     };
     values.iter().map(expiry).max().unwrap_or(0)
 }
@@ -78,7 +87,7 @@ impl Entry {
 
     /// Whether the copy has written a value that has not expired.
     pub(super) fn is_live(&self, now: SystemTime) -> bool {
-        self.expires_at > unix_seconds(now)
+        self.expires_at > unix_millis(now)
     }
 
     /// The entry while `values` are being written, or `None` if the key needs none. The write may never happen,
@@ -111,13 +120,25 @@ impl Entry {
         self
     }
 
-    /// The entry after the source's `values` were not copied. A key that was deleted in the target stays deleted
-    /// for as long as the source renews it.
-    pub(super) fn with_renewal(mut self, values: &[StoredValue], now: SystemTime) -> Self {
-        if self.is_live(now) {
-            self.expires_at = self.expires_at.max(last_expiry(values));
+    /// The entry after the copy has left the application's `target` alone. If those values vanish before they
+    /// expire, they were deleted.
+    pub(super) fn with_foreign(entry: Option<Self>, target: &[StoredValue]) -> Option<Self> {
+        if target.is_empty() {
+            return entry;
         }
-        self
+        let entry = entry.unwrap_or_default();
+        Some(Self {
+            expires_at: entry.expires_at.max(last_expiry(target)),
+            is_deleting: false,
+            ..entry
+        })
+    }
+
+    /// Keeps the expiry of the `previous` entry if it has passed. A lagging copy skips renewals that have expired
+    /// too, and the next one may still be older than a delete in the target.
+    pub(super) fn with_past_expiry(self, previous: Option<&Self>, now: SystemTime) -> Self {
+        let past = previous.filter(|entry| !entry.is_live(now)).map_or(0, |entry| entry.expires_at);
+        Self { expires_at: self.expires_at.max(past), ..self }
     }
 
     /// The entry after the source was dropped. The target's values are no longer the copy's to replace or delete,

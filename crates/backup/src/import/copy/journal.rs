@@ -8,7 +8,6 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, BufRead, BufReader, BufWriter, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 use stator_tool::failure::Failure;
@@ -16,8 +15,6 @@ use tempfile::NamedTempFile;
 
 /// The file is rewritten once it has this many records more than twice its keys.
 const MAX_EXTRA_RECORDS: usize = 10_000;
-/// A following copy that lags by more than this counts as interrupted.
-const MAX_LAG: Duration = Duration::from_secs(10);
 
 pub(super) type Hash = u128;
 
@@ -45,7 +42,8 @@ pub(super) struct Entry {
     /// Whether one of the pending writes has been sent, and may have been applied.
     #[serde(default)]
     pub(super) is_sent: bool,
-    /// When the last of the copied values expires, in seconds since 1970; 0 if there are none.
+    /// When the last value that the copy has written or found in the target expires, in milliseconds since 1970; 0
+    /// if there is none.
     pub(super) expires_at: u64,
 }
 
@@ -68,18 +66,6 @@ pub(super) struct Checkpoint {
     /// Whether the copy has ever caught up, so that applications may have switched to the target.
     #[serde(default)]
     pub(super) is_in_use: bool,
-    /// When a copy with `--follow` last caught up, in seconds since 1970. `None` once it has ended with success.
-    #[serde(default)]
-    pub(super) followed_until: Option<u64>,
-}
-
-impl Checkpoint {
-    /// When the copy stopped following, if it `is_resuming` or has stalled. A copied value that has expired since
-    /// may have been renewed in the source, and also deleted in the target, so it still counts as live.
-    pub(super) fn interruption(&self, is_resuming: bool, now: SystemTime) -> Option<SystemTime> {
-        let time = UNIX_EPOCH.checked_add(Duration::from_secs(self.followed_until?))?;
-        (is_resuming || now.duration_since(time).is_ok_and(|lag| lag > MAX_LAG)).then_some(time)
-    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -196,8 +182,8 @@ impl Journal {
 
     /// Forgets the position, and applies `convert` to each entry.
     fn start_over(&mut self, convert: fn(Entry) -> Entry) -> Result<(), Failure> {
-        let Checkpoint { is_in_use, followed_until, .. } = self.checkpoint;
-        self.checkpoint = Checkpoint { is_in_use, followed_until, ..Checkpoint::default() };
+        self.checkpoint =
+            Checkpoint { is_in_use: self.checkpoint.is_in_use, ..Checkpoint::default() };
         for (key, entry) in std::mem::take(&mut self.entries) {
             self.append(Record::Key(key, Some(convert(entry))))?;
         }

@@ -15,7 +15,7 @@ use stator_client::{
 use stator_tool::failure::Failure;
 use stator_tool::keys::format_key;
 
-use super::decision::{Decision, unix_seconds};
+use super::decision::Decision;
 use super::journal::{Entry, Hash, Header, Journal, hash};
 use super::repairs;
 use super::tokens::TokenCopy;
@@ -117,7 +117,6 @@ pub(super) struct Session<'a, P> {
     /// The keys whose last change was not applied.
     failed: HashSet<Hash>,
     needs_listing: bool,
-    has_caught_up: bool,
 }
 
 impl<'a, P: Progress> Session<'a, P> {
@@ -169,7 +168,6 @@ impl<'a, P: Progress> Session<'a, P> {
             batch_bytes: 0,
             visited: HashSet::new(),
             failed: HashSet::new(),
-            has_caught_up: false,
             copy,
             totals,
             progress,
@@ -188,7 +186,6 @@ impl<'a, P: Progress> Session<'a, P> {
                 return Ok(Err(pending));
             }
         }
-        let started_at = unix_seconds(SystemTime::now());
         let unreachable = self.read_feed().await?;
         if unreachable.len() as u64 >= self.write_quorum {
             let message = format!(
@@ -208,20 +205,8 @@ impl<'a, P: Progress> Session<'a, P> {
         if let Some(tokens) = self.tokens.as_mut().filter(|_| is_thorough) {
             tokens.raise_above_all(&self.copy.client, self.progress).await?;
         }
-        if self.copy.follow {
-            self.journal.checkpoint.followed_until = Some(started_at);
-        }
-        self.has_caught_up = true;
         self.journal.mark_in_use()?;
         Ok(Ok(()))
-    }
-
-    /// Records that the copy was not interrupted, unless the next run has keys to retry.
-    pub(super) fn finish(mut self) -> Result<(), Failure> {
-        if self.totals.failed == 0 {
-            self.journal.checkpoint.followed_until = None;
-        }
-        self.save()
     }
 
     /// Returns the unreachable members.
@@ -349,8 +334,8 @@ impl<'a, P: Progress> Session<'a, P> {
     /// Takes the batch, and records its values before they are written, in case the process dies meanwhile.
     async fn prepare_batch(&mut self) -> Result<Vec<KeyChange>, Failure> {
         let (copy, batch) = (self.copy, std::mem::take(&mut self.batch));
-        let interrupted_at =
-            self.journal.checkpoint.interruption(!self.has_caught_up, SystemTime::now());
+        let is_in_use = self.journal.checkpoint.is_in_use;
+        self.writer.store.retries_updates = !is_in_use;
         let read = async |(key, values): (Bytes, _)| {
             let name = ObjectName { bucket: &copy.source, key: &key };
             let tokens = if self.tokens.is_some() {
@@ -363,7 +348,7 @@ impl<'a, P: Progress> Session<'a, P> {
                 self.journal.get(&key).cloned(),
             );
             Ok::<_, ClientError>((
-                KeyChange { key, object, fence: tokens.fence, entry, interrupted_at },
+                KeyChange { key, object, fence: tokens.fence, entry, is_in_use },
                 tokens.version,
             ))
         };
@@ -442,8 +427,7 @@ async fn apply(
     journal: &RefCell<&mut Journal>,
     change: &KeyChange,
 ) -> Result<Result<(Decision, Option<Entry>), ClientError>, Failure> {
-    let (key, values, is_in_use) =
-        (&change.key, &change.object.values, journal.borrow().checkpoint.is_in_use);
+    let (key, values) = (&change.key, &change.object.values);
     let plan = match writer.plan(change).await {
         Ok(plan) => plan,
         Err(error) => return Ok(Err(error)),
@@ -451,7 +435,7 @@ async fn apply(
     if plan.writes() {
         let intent = journal.borrow().get(key).cloned();
         if let Some(intent) = intent.clone() {
-            journal.borrow_mut().set_now(key, intent.with_write_sent(values, is_in_use))?;
+            journal.borrow_mut().set_now(key, intent.with_write_sent(values, change.is_in_use))?;
         }
         match writer.execute(change, &plan).await {
             Ok(true) => {}
@@ -465,7 +449,7 @@ async fn apply(
             }
         }
     }
-    Ok(writer.finish(change, plan, is_in_use).await)
+    Ok(writer.finish(change, plan).await)
 }
 
 fn is_one_request(values: &[StoredValue]) -> bool {

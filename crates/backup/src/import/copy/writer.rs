@@ -9,7 +9,7 @@ use stator_client::{
     StoredObject, StoredValue, StrongBucket,
 };
 
-use super::decision::{Decision, decide};
+use super::decision::{Decision, decide, write_time};
 use super::journal::Entry;
 use crate::collection::{differences, into_members, is_typed};
 use crate::files;
@@ -25,14 +25,15 @@ pub(super) struct KeyChange {
     /// The source's fence, or 0.
     pub(super) fence: u64,
     pub(super) entry: Option<Entry>,
-    /// See [`Checkpoint::interruption`](super::journal::Checkpoint::interruption).
-    pub(super) interrupted_at: Option<SystemTime>,
+    /// Whether applications may use the target.
+    pub(super) is_in_use: bool,
 }
 
 impl KeyChange {
     /// The time at which to judge the entry.
     pub(super) fn time(&self) -> SystemTime {
-        self.interrupted_at.unwrap_or_else(SystemTime::now)
+        let now = SystemTime::now();
+        if self.is_in_use { write_time(&self.object.values, now) } else { now }
     }
 }
 
@@ -97,12 +98,12 @@ impl Writer {
         &self,
         change: &KeyChange,
         plan: Plan,
-        is_in_use: bool,
     ) -> Result<(Decision, Option<Entry>), ClientError> {
         if !plan.writes() && plan.decision != Decision::Equal {
-            let (values, now) = (&change.object.values, change.time());
-            let entry = change.entry.clone().map(|entry| entry.with_renewal(values, now));
-            return Ok((plan.decision, entry));
+            // Without a value in the source, there is nothing that could undo a delete.
+            let is_contested = change.is_in_use && !change.object.values.is_empty();
+            let target = if is_contested { &plan.existing.values[..] } else { &[] };
+            return Ok((plan.decision, Entry::with_foreign(change.entry.clone(), target)));
         }
         let (name, values) =
             (ObjectName { bucket: &self.bucket, key: &change.key }, &change.object.values);
@@ -112,9 +113,10 @@ impl Writer {
             plan.existing
         };
         // A deleted key keeps an entry: its delete may come again, after the application has reused the key.
-        let entry = Entry::new(values, &stored.values);
+        let now = SystemTime::now();
+        let entry = Entry::new(values, &stored.values).with_past_expiry(change.entry.as_ref(), now);
         // The application may have deleted a collection between two of the copy's requests, leaving only the later members.
-        let is_damaged = is_in_use && entry.is_incomplete(values, SystemTime::now());
+        let is_damaged = change.is_in_use && entry.is_incomplete(values, now);
         Ok((if is_damaged { Decision::Conflict } else { plan.decision }, Some(entry)))
     }
 
@@ -150,7 +152,7 @@ impl Writer {
     ) -> Result<(), ClientError> {
         let typed = self.ring.typed(name.bucket, name.key);
         for update in updates {
-            files::retry(|| typed.update_once(update)).await?;
+            self.store.update(&typed, update).await?;
         }
         if expiry != old_expiry {
             let at = if let Expiry::At(at) = expiry { Some(at) } else { None };

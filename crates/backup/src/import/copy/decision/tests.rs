@@ -1,4 +1,3 @@
-use super::super::journal::Checkpoint;
 use super::*;
 
 /// Parses words such as `apple@1`: a value, and the time of its write.
@@ -92,22 +91,30 @@ fn interrupted_renewal_does_not_hide_delete() {
 }
 
 #[test]
-fn deleted_key_stays_deleted_while_source_renews_it() {
+fn expired_copy_is_replaced_only_by_later_write() {
     let at = |seconds| UNIX_EPOCH + std::time::Duration::from_secs(seconds);
-    let session =
-        |seconds| [StoredValue { expiry: Expiry::At(at(seconds)), ..StoredValue::default() }];
-    let copied = Entry::new(&session(10), &session(10));
-    let decide_at = |entry: &Entry, time| decide(Some(entry), &session(900), &[], false, time);
+    let session = |written_at, expires_at| {
+        [StoredValue {
+            written_at: Some(human::rfc3339(at(written_at))),
+            expiry: Expiry::At(at(expires_at)),
+            ..StoredValue::default()
+        }]
+    };
+    let copied = Entry::new(&session(0, 10), &session(0, 10));
+    let skipped = Entry::new(&[], &[]).with_past_expiry(Some(&copied), at(30));
+    for entry in [copied, skipped] {
+        let decisions = [session(9, 900), session(11, 900)]
+            .map(|source| decide(Some(&entry), &source, &[], false, write_time(&source, at(30))));
+        assert_eq!(decisions, [Decision::Conflict, Decision::Replace]);
+    }
+}
 
-    let killed = Checkpoint { followed_until: Some(8), ..Checkpoint::default() };
-    let time = |is_resuming, now| killed.interruption(is_resuming, at(now)).unwrap_or(at(now));
-    assert_eq!(decide_at(&copied, time(true, 12)), Decision::Conflict, "resumed");
-    assert_eq!(decide_at(&copied, time(false, 30)), Decision::Conflict, "stalled");
-    assert_eq!(decide_at(&copied, time(false, 12)), Decision::Replace, "it has really expired");
-
-    let named = copied.with_renewal(&session(60), at(5));
-    assert_eq!(decide_at(&named, at(50)), Decision::Conflict);
-    assert_eq!(decide_at(&named, at(70)), Decision::Replace);
+#[test]
+fn conflict_is_not_resolved_by_applications_delete() {
+    let entry = Entry::with_foreign(None, &values("plum@2"));
+    let decide =
+        |target| decide(entry.as_ref(), &values("apple@1"), &values(target), false, UNIX_EPOCH);
+    assert_eq!([decide(""), decide("apple@3")], [Decision::Conflict, Decision::Equal]);
 }
 
 #[test]
