@@ -70,7 +70,8 @@ pub struct ConversionFact {
     pub verdicts: BTreeMap<u64, bool>,
 }
 
-/// When each bucket's current generation began. A drop has no time if an older release was a member.
+/// When each bucket's current generation began, or slightly later. Older releases don't pass these times on, so
+/// nodes may differ, and the times are in no digest.
 pub type DropTimes = BTreeMap<BucketName, WallTime>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

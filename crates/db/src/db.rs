@@ -159,6 +159,11 @@ impl<'a> Db<'a> {
             && self.quorum.pr.is_none()
     }
 
+    /// When the bucket was last dropped, if that is known.
+    pub(crate) fn dropped_at(&self, bucket: &BucketName) -> Option<WallTime> {
+        self.node.view().lifecycles.drop_times.get(bucket).copied()
+    }
+
     pub(crate) fn partitions(&self) -> Result<PartitionCount, Error> {
         Ok(self.node.view().ring.as_ref().ok_or(RequestError::NotMember)?.partitions)
     }

@@ -8,7 +8,7 @@ use stator_core::protocol::request::{
 };
 use stator_core::strong::{Change, Condition, Write};
 use stator_core::time::WallTime;
-use stator_core::types::{Document, Kind, Tally, Update};
+use stator_core::types::{Document, Kind, Tally, TypeError, Update};
 
 use crate::typed::{self, TypedObject};
 use crate::{Db, Error, Expiry, MAX_DOCUMENT_BYTES, UpdateOutcome, json};
@@ -204,6 +204,11 @@ impl Db<'_> {
             ..Write::new(self.now(), preconditions.condition, change)
         };
         if let Some(Idempotency { id, sent_at, .. }) = preconditions.idempotency {
+            if matches!(write.change, Change::Add { .. })
+                && Some(sent_at) < self.dropped_at(key.bucket())
+            {
+                return Err(TypeError::id_precedes_drop().into());
+            }
             // This may be a retry of a write that was already applied.
             write = Write {
                 id,

@@ -144,10 +144,10 @@ impl NodeHandle {
         self.shared.me.is_restricted.load(Ordering::SeqCst)
     }
 
-    /// Whether the node has a ring, but is no member of it. It may still forward requests.
+    /// See [`View::has_left`]. The node may still forward requests.
     #[inline]
-    pub fn is_outside_ring(&self) -> bool {
-        self.shared.me.is_outside_ring.load(Ordering::Relaxed)
+    pub fn has_left(&self) -> bool {
+        self.shared.me.has_left.load(Ordering::Relaxed)
     }
 
     /// Checks a client's write against the bucket limit, since writing to a new bucket creates it.

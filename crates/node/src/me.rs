@@ -48,7 +48,7 @@ pub(crate) struct Me {
     /// Whether `view` has users or limits. Cached, since each request checks it several times.
     pub(crate) is_restricted: AtomicBool,
     /// Whether `view` has a ring that this node isn't in. Cached likewise.
-    pub(crate) is_outside_ring: AtomicBool,
+    pub(crate) has_left: AtomicBool,
     /// Why the node is not participating in its cluster, if applicable.
     pub(crate) join_status: JoinStatus,
     pub(crate) failure: Failure,
@@ -90,7 +90,7 @@ impl Me {
         // its view requires.
         let is_restricted = view.access.is_restricted();
         self.is_restricted.fetch_or(is_restricted, Ordering::SeqCst);
-        self.is_outside_ring.store(view.is_outside_ring(), Ordering::Relaxed);
+        self.has_left.store(view.has_left(), Ordering::Relaxed);
         self.view.store(view);
         self.is_restricted.store(is_restricted, Ordering::SeqCst);
     }

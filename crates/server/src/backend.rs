@@ -108,8 +108,8 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// Whether the node has a ring, but is no member of it.
-    fn is_outside_ring(&self) -> bool {
-        self.view().is_outside_ring()
+    fn has_left(&self) -> bool {
+        self.view().has_left()
     }
 
     fn readiness(&self) -> Readiness;

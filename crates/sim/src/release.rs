@@ -172,7 +172,6 @@ impl Release {
             ("a dropped bucket", Self::Third, !facts.generations.is_empty()),
             ("a conversion", Self::Third, is_converting || facts.strong_databases.0 != 0),
             ("a change to the whole ring", Self::Third, is_resizing || is_resized),
-            ("the time of a drop", Self::Current, !facts.drop_times.is_empty()),
             ("a halted change", Self::Current, facts.change.halted.0 != 0),
         ]
         .into_iter()

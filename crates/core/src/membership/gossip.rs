@@ -180,7 +180,7 @@ impl FactBase {
             }
             if let Some(time) = other.drop_times.get(bucket)
                 && generation == self.facts.generation(bucket)
-                && Some(time) > self.facts.drop_times.get(bucket)
+                && self.facts.drop_times.get(bucket).is_none_or(|known| time < known)
             {
                 self.facts.drop_times.insert(bucket.detached(), *time);
                 changed = true;
@@ -365,9 +365,6 @@ impl FactBase {
                 .update(&(name.len() as u64).to_be_bytes())
                 .update(name)
                 .update(&generation.0.to_be_bytes());
-            if let Some(time) = self.facts.drop_times.get(bucket) {
-                hasher.update(&time.as_millis().to_be_bytes());
-            }
         }
         // Omitted when empty, to match older releases.
         if self.facts.strong_databases.0 != 0 {

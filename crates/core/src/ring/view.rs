@@ -54,6 +54,8 @@ pub struct View {
     pub feature_levels: Arc<BTreeMap<NodeId, u32>>,
     /// The format number of this node's data directory.
     pub format: DataFormat,
+    /// Whether every member has reported the current format, so that none can be rolled back (rule 29).
+    pub all_upgraded: bool,
     pub clock: ClusterClock,
     /// The latest measurement of each node's system clock. `None` if the view was not built by membership, in
     /// which case the local clock is trusted.
@@ -86,6 +88,7 @@ impl View {
             uses_types: false,
             feature_levels: Arc::default(),
             format: DataFormat::FIRST,
+            all_upgraded: false,
             clock: ClusterClock::SYSTEM,
             system_clocks: None,
             dissenting_clock: None,
@@ -116,9 +119,16 @@ impl View {
         self.ring.as_ref().filter(|ring| ring.members.contains_key(&self.me))
     }
 
-    /// Whether this node has a ring, but is no member of it. It may still forward requests.
-    pub fn is_outside_ring(&self) -> bool {
-        self.ring.is_some() && self.ring_as_member().is_none()
+    /// Whether the members may go on without this node: it is outside the ring, and no move can be waiting for it.
+    pub fn has_left(&self) -> bool {
+        let serves_old_ring = |transition: &Arc<Transition>| {
+            transition.moving().any(|(partition, level)| {
+                level < MoveLevel::ReadNew && transition.old_owners(partition).contains(&self.me)
+            })
+        };
+        self.ring.is_some()
+            && self.ring_as_member().is_none()
+            && !self.transition.as_ref().is_some_and(serves_old_ring)
     }
 
     /// The ring, if this node may coordinate requests. Members may, as may nodes that left gracefully and own

@@ -154,6 +154,12 @@ pub enum TypeError {
 }
 
 impl TypeError {
+    /// The error for an increment that may repeat one from before its bucket was dropped.
+    pub fn id_precedes_drop() -> Self {
+        let message = "this increment's id is older than the bucket's last drop, so the dropped counter may have included it: go on with a new writer or Idempotency-Key";
+        Self::Invalid(message.to_owned())
+    }
+
     /// The error for a put to a counter without a context. It recommends [`Update::Set`].
     ///
     /// The advice has to be in this message rather than added by the API layer, because released nodes and

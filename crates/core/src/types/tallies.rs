@@ -44,8 +44,7 @@ pub fn check_tallies(
     if Some(since) < dropped_at
         && client_steps(change).any(|step| last_sequence(&seen.state, step.run) == 0)
     {
-        let message = "this increment's id is older than the bucket's last drop, so the dropped counter may have included it: go on with a new writer";
-        return Err(TypeError::Invalid(message.to_owned()));
+        return Err(TypeError::id_precedes_drop());
     }
     if client_steps(change).any(|step| may_count_twice(&seen.state, step, since)) {
         let message = "the counter may already include part of this total, since it was set, deleted, restored or copied: go on with a new writer";

@@ -150,8 +150,9 @@ impl<'a> Updater<'a> {
                 change.edits.push(Edit::Clear(None));
             } else {
                 let existing = outcome.before.as_ref().map_or(0, Document::len);
-                change.keeps_rank =
-                    only_increments(update) && (rows.is_empty() || existing == names.len());
+                change.keeps_rank = only_increments(update)
+                    && (rows.is_empty() || existing == names.len())
+                    && self.db.node.view().all_upgraded;
             }
             change.edits.push(Edit::Write(None, Cell::Head(container)));
             let ack = put(self.db, self.key.clone(), change).await?;
@@ -210,8 +211,7 @@ impl<'a> Updater<'a> {
     }
 
     fn check_tallies(&self, change: &Change, since: WallTime) -> Result<(), TypeError> {
-        let dropped_at = self.db.node.view().lifecycles.drop_times.get(self.key.bucket()).copied();
-        check_tallies(change, since, dropped_at)
+        check_tallies(change, since, self.db.dropped_at(self.key.bucket()))
     }
 
     fn head_change(&self, object: &TypedObject<'_>) -> Change {

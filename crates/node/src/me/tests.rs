@@ -23,7 +23,7 @@ pub(crate) fn me(node: NodeId, secret: &[u8]) -> Me {
         cluster: OnceLock::new(),
         view: ArcSwap::from_pointee(View::alone(node)),
         is_restricted: false.into(),
-        is_outside_ring: false.into(),
+        has_left: false.into(),
         join_status: JoinStatus::default(),
         failure: Failure::new(),
         watchdog: Watchdog::new(2),

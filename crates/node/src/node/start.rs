@@ -385,7 +385,7 @@ impl NodeParts {
             cluster,
             view: ArcSwap::from_pointee(View::alone(identity.node)),
             is_restricted: false.into(),
-            is_outside_ring: false.into(),
+            has_left: false.into(),
             failure: Failure::new(),
             watchdog: Watchdog::new(config.shards),
             shutdown: Shutdown::new(),

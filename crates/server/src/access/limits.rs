@@ -78,7 +78,7 @@ impl Admission {
 
     /// Executes an operation, subject to the client's permissions and limits.
     pub(crate) async fn request(&self, operation: Operation, timeout: Duration) -> ClientResult {
-        if self.client.node.is_outside_ring() && !self.client.is_enforced() {
+        if self.client.node.has_left() && !self.client.is_enforced() {
             Box::pin(self.client.confirm_no_users(timeout)).await?;
         }
         if self.client.node.is_restricted() {

@@ -87,8 +87,8 @@ impl Backend for NodeHandle {
         NodeHandle::is_restricted(self)
     }
 
-    fn is_outside_ring(&self) -> bool {
-        NodeHandle::is_outside_ring(self)
+    fn has_left(&self) -> bool {
+        NodeHandle::has_left(self)
     }
 
     fn readiness(&self) -> Readiness {

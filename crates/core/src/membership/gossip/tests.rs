@@ -109,7 +109,7 @@ prop_compose! {
         staged in prop::collection::btree_map((1..=NODES, 0_u8..2), any_stamp(), 0..4),
         buckets in prop::collection::btree_map(0_u8..3, (any_stamp(), any_stamp()), 0..3),
         settled in 0_u64..3,
-        (drops, dropped_at) in (0_u64..3, prop::option::of(0_u64..3)),
+        drops in 0_u64..3,
         strong_databases in 0_u16..4,
         dead in prop::collection::btree_set(1..=NODES, 0..3),
         users in prop::collection::btree_map(0_u8..3, (any_stamp(), prop::option::of(any_stamp())), 0..3),
@@ -117,7 +117,7 @@ prop_compose! {
         let slot = |slot| if slot == 0 { StageSlot::Weight } else { StageSlot::Zone };
         let dropped = (drops > 0).then(|| (bucket(0), Generation(drops)));
         Facts {
-            drop_times: dropped_at.filter(|_| drops > 0).map(|at| (bucket(0), WallTime::from_millis(at))).into_iter().collect(),
+            drop_times: (drops > 0).then(|| (bucket(0), WallTime::from_millis(drops))).into_iter().collect(),
             generations: dropped.into_iter().collect(),
             strong_databases: Databases(strong_databases),
             converting: Converting::default(),

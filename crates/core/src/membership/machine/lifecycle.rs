@@ -60,17 +60,33 @@ impl Membership {
             return self.reply(requester, Err(AdminError::UnknownBucket(bucket)));
         }
         let (response, quorum) = (AdminResponse::BucketDropped, PushQuorum::MajorityAndAllLive);
-        let mut facts = self.next_generation(bucket.clone());
-        // An older member would lose the time, and its digest would then differ for ever.
-        if self.with_old_format(self.ring_peers().into_iter().chain([self.config.me])).count() == 0
-        {
-            facts.drop_times.insert(bucket, self.now.wall);
+        self.push(
+            self.next_generation(bucket),
+            PushWaiter { requester, response, quorum, deadline: deadline.at() },
+        );
+    }
+
+    /// Returns the drops in `facts` that are new to this member and have no time, with the present time.
+    pub(super) fn untimed_drops(&self, facts: &Facts) -> Facts {
+        let mut drops = Facts::default();
+        for (bucket, &generation) in &facts.generations {
+            if generation > self.facts.facts().generation(bucket)
+                && !facts.drop_times.contains_key(bucket)
+                && self.ring_as_member().is_some()
+            {
+                drops.generations.insert(bucket.clone(), generation);
+                drops.drop_times.insert(bucket.clone(), self.now.wall);
+            }
         }
-        self.push(facts, PushWaiter { requester, response, quorum, deadline: deadline.at() });
+        drops
     }
 
     pub(super) fn next_generation(&self, bucket: BucketName) -> Facts {
         let generation = self.facts.facts().generation(&bucket).next();
-        Facts { generations: [(bucket, generation)].into(), ..Facts::default() }
+        Facts {
+            generations: [(bucket.clone(), generation)].into(),
+            drop_times: [(bucket, self.now.wall)].into(),
+            ..Facts::default()
+        }
     }
 }

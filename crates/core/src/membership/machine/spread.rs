@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Membership;
+use crate::feature::DataFormat;
 use crate::identity::NodeId;
 use crate::membership::MembershipMessage;
 use crate::membership::admin::{AdminError, AdminId, AdminResponse};
@@ -89,9 +90,13 @@ impl Membership {
     pub(super) fn merge_facts(&mut self, facts: &Facts) {
         let Some(cluster) = self.cluster else { return };
         let before = self.facts.ring().map(|ring| ring.version);
+        let drops = self.untimed_drops(facts);
         // Invalid facts change nothing. The sender is not notified, since it could not correct them.
         if self.facts.merge(cluster, facts) != Ok(true) {
             return;
+        }
+        if !drops.generations.is_empty() {
+            _ = self.facts.merge(cluster, &drops);
         }
         self.disk.mark_facts_changed();
         let after = self.facts.ring().map(|ring| ring.version);
@@ -228,13 +233,24 @@ impl Membership {
         self.merge_facts(&facts);
         self.pushes.last_number += 1;
         let number = self.pushes.last_number;
-        let push = Push { facts: facts.clone(), acked_by: BTreeSet::new(), waiter };
+        let push = Push { facts, acked_by: BTreeSet::new(), waiter };
         self.pushes.in_flight.insert(number, push);
         self.send_after_facts(self.config.me, MembershipMessage::PushAck { number });
         for to in self.ring_peers() {
-            let message = MembershipMessage::Push { number, facts: Box::new(facts.clone()) };
-            self.send(to, message);
+            self.send_push(to, number);
         }
+    }
+
+    fn send_push(&mut self, to: NodeId, number: u64) {
+        let Some(push) = self.pushes.in_flight.get(&number) else { return };
+        let facts = Box::new(push.facts.clone());
+        // An older member acknowledges even if it has users, but it first responds to the digest with them.
+        if push.waiter.quorum == PushQuorum::AnyWithoutUsers
+            && self.facts.facts().format_of(to) < DataFormat::CURRENT
+        {
+            self.sync_with(to);
+        }
+        self.send(to, MembershipMessage::Push { number, facts });
     }
 
     /// Pushes a newly committed ring.
@@ -274,15 +290,13 @@ impl Membership {
     /// Resends pushes to peers that have not acknowledged them.
     pub(super) fn resend_pushes(&mut self) {
         let peers = self.ring_peers();
-        let mut messages = Vec::new();
+        let mut unacked = Vec::new();
         for (&number, push) in &self.pushes.in_flight {
-            for &to in peers.iter().filter(|peer| !push.acked_by.contains(peer)) {
-                let facts = Box::new(push.facts.clone());
-                messages.push((to, MembershipMessage::Push { number, facts }));
-            }
+            let missing = peers.iter().filter(|peer| !push.acked_by.contains(peer));
+            unacked.extend(missing.map(|&to| (to, number)));
         }
-        for (to, message) in messages {
-            self.send(to, message);
+        for (to, number) in unacked {
+            self.send_push(to, number);
         }
         self.retry_listings();
     }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use stator_core::membership::admin::AdminRequest;
 use stator_core::object::context::SealedContext;
-use stator_core::object::{Metadata, ObjectKey, Value};
+use stator_core::object::{Metadata, ObjectKey, Value, WriteId};
 use stator_core::protocol::request::Precedence;
 use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::types::{Document, Tally, Update};
-use stator_db::{Db, Expiry, Mutation, Put};
+use stator_db::{Db, Expiry, Idempotency, Mutation, Preconditions, Put};
 
 use super::{Drill, SimulatedNode, add, in_field, key, run_drill};
 use crate::inspect::durable_object;
@@ -119,6 +119,25 @@ fn repeated_first_increment_does_not_resurrect_restored_total() {
                 drill.update(0, &key, shape(add(1)), Expiry::Never);
             }
         }
+    });
+}
+
+#[test]
+fn repeated_strong_increment_does_not_resurrect_dropped_total() {
+    run_drill(3, 1, |drill| {
+        let key = key("strong.likes", "post");
+        let idempotency =
+            Some(Idempotency { key: 7, id: WriteId(7), sent_at: drill.in_seconds(0) });
+        let increment = |drill: &mut Drill| {
+            let (key, mutation) = (key.clone(), Mutation::Add(50.into(), Expiry::Never));
+            let preconditions = Preconditions { idempotency, ..Preconditions::default() };
+            drill.call(0, async move |db| db.write(key, mutation, preconditions).await.is_ok())
+        };
+        assert!(increment(drill));
+        drill.wait(10);
+        drill.world.send_admin_request(0, AdminRequest::DropBucket(key.bucket().clone()));
+        drill.wait(10);
+        assert!(!increment(drill));
     });
 }
 

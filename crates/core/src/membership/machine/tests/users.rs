@@ -93,8 +93,19 @@ fn departed_node_cannot_miss_first_user() {
     let leave = AdminRequest::Stage { node: id(5), change: StagedChange::Leave };
     assert!(world.call(id(1), leave).is_ok());
     let version = world.version(id(1)) + 1;
+    world.stalled_nodes.extend((1..=4).map(id));
     assert_committed(&world.commit(id(1), version));
+    world.run(Duration::from_secs(5));
+    let has_left =
+        |world: &World| world.nodes[&id(5)].view.as_ref().is_some_and(|view| view.has_left());
+    assert!(!has_left(&world), "it still serves its partitions");
+    world.stalled_nodes.clear();
+    for node in (1..=4).map(id) {
+        world.kill(node);
+        world.restart(node);
+    }
     world.run_until("the leave is settled", |world| (1..=5).all(|n| world.is_settled(id(n))));
+    assert!(has_left(&world));
     let confirm = |world: &mut World| world.call(id(5), AdminRequest::ConfirmNoUsers);
     assert_eq!(confirm(&mut world), Ok(AdminResponse::NoUsers));
 
