@@ -13,7 +13,7 @@ use stator_core::protocol::request::{
     RequestError, Response, StrongRequest, StrongResponse,
 };
 use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
-use stator_core::time::{Instant, WallTime};
+use stator_core::time::{Instant, MAX_CLOCK_SKEW, WallTime};
 use stator_core::token::PartitionCount;
 use stator_core::types::TypeError;
 
@@ -159,9 +159,11 @@ impl<'a> Db<'a> {
             && self.quorum.pr.is_none()
     }
 
-    /// When the bucket was last dropped, if that is known.
+    /// When the bucket was last dropped, if that is known. A time from a clock that was ahead is ignored, since it would
+    /// refuse all ids until then.
     pub(crate) fn dropped_at(&self, bucket: &BucketName) -> Option<WallTime> {
-        self.node.view().lifecycles.drop_times.get(bucket).copied()
+        let time = self.node.view().lifecycles.drop_times.get(bucket).copied();
+        time.filter(|time| *time <= self.now().after(MAX_CLOCK_SKEW))
     }
 
     pub(crate) fn partitions(&self) -> Result<PartitionCount, Error> {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use stator_core::lifecycle::Databases;
+use stator_core::lifecycle::{Databases, Lifecycles};
 use stator_core::membership::admin::{AdminId, AdminRequest, AdminResponse, AdminResult};
 use stator_core::object::{BucketName, Generation, ObjectKey};
 use stator_core::protocol::effect::Input;
@@ -17,6 +17,7 @@ use stator_core::protocol::store::Keyspace;
 use stator_core::replica::StoreKey;
 use stator_core::ring::RingVersion;
 use stator_core::ring::view::View;
+use stator_core::time::WallTime;
 use stator_db::Node;
 
 use self::clients::Clients;
@@ -269,7 +270,10 @@ impl World {
         let (mut reasons, mut first) = (Vec::new(), None);
         for node in self.nodes.iter().filter(|node| self.lifecycle.is_some() && node.is_up()) {
             let (name, lifecycles) = (node.index + 1, node.view(&self.layout).lifecycles);
-            if *first.get_or_insert_with(|| Arc::clone(&lifecycles)) != lifecycles
+            // Each node must have a time for each drop, but concurrent drops and conversions give different ones.
+            let mut common = Lifecycles::clone(&lifecycles);
+            common.drop_times.values_mut().for_each(|time| *time = WallTime::default());
+            if *first.get_or_insert_with(|| common.clone()) != common
                 || !lifecycles.conversions.is_empty()
             {
                 reasons.push(format!("n{name} knows other drops, or a conversion: {lifecycles:?}"));

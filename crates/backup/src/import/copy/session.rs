@@ -398,7 +398,7 @@ impl<'a, P: Progress> Session<'a, P> {
                             .as_ref()
                             .is_some_and(|entry| entry.is_live(SystemTime::now()))
                     {
-                        progress.warn(&format!("{} was deleted from the source, but stays in the target, where it has changed", format_key(&change.key)));
+                        progress.warn(&format!("{} is gone from the source, but stays in the target, where it may have changed", format_key(&change.key)));
                     }
                     let Err(conflict) = count(decision, change, totals) else { continue };
                     conflict
