@@ -1,9 +1,9 @@
 //! Decides when a shard starts its clients' operations, and which it refuses (rule 30, admission).
 //!
 //! ```text
-//! push -> the user's lane (small, large or patient) -> users take turns -> poll -> the shard -> finish
-//!   |                                                                      |
-//!   refused if the lane's wait is too long (`shedder`)                     refused if too little time is left
+//! push -> the user's lane (by size and class) -> users take turns -> poll -> the shard -> finish
+//!   |                                                                |
+//!   refused if the lane's wait is too long (`shedder`)               refused if too little time is left
 //! ```
 //!
 //! The shard polls only after it has handled its peers' messages, so work in progress comes first, and excess
@@ -124,6 +124,7 @@ pub struct Permit {
     user: usize,
     bytes: usize,
     is_read: bool,
+    is_uncapped: bool,
     started_at: Instant,
     deadline: Deadline,
 }
@@ -198,18 +199,31 @@ struct Lane<T> {
 
 const SMALL_LANE: usize = 0;
 const LARGE_LANE: usize = 1;
-const PATIENT_LANE: usize = 2;
+const CONTINUATION_LANE: usize = 2;
+/// Pipelines, and large continuations.
+const PATIENT_LANE: usize = 3;
+const LANE_COUNT: usize = 4;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Load {
     count: usize,
+    /// The operations among them that aren't [`Class::Capped`].
+    uncapped: usize,
     bytes: usize,
+}
+
+impl Load {
+    /// The operations that count against a new one. HTTP clients may take all of `max_requests`, which must not use
+    /// up the lower limit of the others.
+    const fn count_for(self, class: Class) -> usize {
+        if matches!(class, Class::Capped) { self.count } else { self.uncapped }
+    }
 }
 
 #[derive(Debug)]
 struct User<T> {
     id: UserId,
-    lanes: [Lane<T>; 3],
+    lanes: [Lane<T>; LANE_COUNT],
     next_lane: usize,
     queued: usize,
     in_flight: Load,
@@ -303,6 +317,7 @@ impl<T> AdmissionQueue<T> {
         let user = &mut self.users[index];
         let mut entry = Entry { item, class, cost, arrived_at: now, deadline, ahead: 0 };
         let lane = match (entry.is_interactive(), user.bytes_of(cost)) {
+            (false, 0) if class == Class::Continuation => CONTINUATION_LANE,
             (false, _) => PATIENT_LANE,
             (true, 0) => SMALL_LANE,
             (true, _) => LARGE_LANE,
@@ -383,7 +398,7 @@ impl<T> AdmissionQueue<T> {
         shard_requests: usize,
     ) -> Option<Verdict<T>> {
         let user = &self.users[index];
-        let mut lanes = (user.next_lane..user.next_lane + 3).map(|lane| lane % 3);
+        let mut lanes = (user.next_lane..user.next_lane + LANE_COUNT).map(|lane| lane % LANE_COUNT);
         let (lane, refusal) = lanes.find_map(|lane| {
             let entry = user.lanes[lane].entries.front()?;
             let is_over_cap =
@@ -401,8 +416,11 @@ impl<T> AdmissionQueue<T> {
             return Some(Verdict::Refuse(entry.item, error));
         }
         let (bytes, period) = (user.bytes_of(entry.cost), burst_period(now));
+        let is_uncapped = entry.class != Class::Capped;
         for load in [&mut user.in_flight, &mut self.in_flight] {
-            *load = Load { count: load.count + 1, bytes: load.bytes + bytes };
+            load.count += 1;
+            load.uncapped += usize::from(is_uncapped);
+            load.bytes += bytes;
         }
         user.burst = (period, if user.burst.0 == period { user.burst.1 + 1 } else { 1 });
         let deadline = match entry.class {
@@ -412,7 +430,7 @@ impl<T> AdmissionQueue<T> {
         let is_read = entry.cost == Cost::Read;
         Some(Verdict::Start(
             entry.item,
-            Permit { user: index, bytes, is_read, started_at: now, deadline },
+            Permit { user: index, bytes, is_read, is_uncapped, started_at: now, deadline },
         ))
     }
 
@@ -434,7 +452,9 @@ impl<T> AdmissionQueue<T> {
         }
         // Operations that can wait leave half of the shard to the requests that peers forward.
         let max_count = if entry.class == Class::Capped { max_requests } else { max_requests / 2 };
-        if self.in_flight.count >= max_count.min(self.concurrency.get()) {
+        if self.in_flight.count_for(entry.class) >= max_count
+            || self.in_flight.count >= self.concurrency.get()
+        {
             return false;
         }
         let has_users = user.id != UserId::default();
@@ -447,7 +467,7 @@ impl<T> AdmissionQueue<T> {
                 return false;
             }
         }
-        let is_greedy = user.in_flight.count >= max_count - max_count / 8
+        let is_greedy = user.in_flight.count_for(entry.class) >= max_count - max_count / 8
             || user.burst.1 >= MAX_BURST
                 && user.burst.0 == burst_period(now)
                 && self.has_rival(index, now);
@@ -520,7 +540,9 @@ impl<T> AdmissionQueue<T> {
     pub fn finish(&mut self, now: Instant, permit: Permit, completion: Completion) {
         let user = &mut self.users[permit.user];
         for load in [&mut user.in_flight, &mut self.in_flight] {
-            *load = Load { count: load.count - 1, bytes: load.bytes - permit.bytes };
+            load.count -= 1;
+            load.uncapped -= usize::from(permit.is_uncapped);
+            load.bytes -= permit.bytes;
         }
         if user.burst.0 == burst_period(permit.started_at) {
             user.burst.1 -= 1;
@@ -547,7 +569,8 @@ impl<T> AdmissionQueue<T> {
         let sum = |part: fn(&User<T>) -> usize| self.users.iter().map(part).sum::<usize>();
         assert_eq!(self.queued, sum(|user| user.queued));
         let (count, bytes) = (sum(|user| user.in_flight.count), sum(|user| user.in_flight.bytes));
-        assert_eq!(self.in_flight, Load { count, bytes });
+        let uncapped = sum(|user| user.in_flight.uncapped);
+        assert_eq!(self.in_flight, Load { count, uncapped, bytes });
     }
 }
 

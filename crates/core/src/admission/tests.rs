@@ -102,6 +102,51 @@ fn only_capped_operations_are_refused_at_max_requests() {
 }
 
 #[test]
+fn capped_operations_leave_the_others_their_limit() {
+    let mut rig = Rig::new(100);
+    rig.push(0, Class::Capped, SMALL, 60);
+    rig.poll();
+    rig.push(0, Class::Interactive, SMALL, 20);
+    assert_eq!(rig.poll().len(), 20);
+}
+
+#[test]
+fn large_pipelines_do_not_delay_small_continuations() {
+    let mut rig = Rig::new(100);
+    rig.push(1, Class::Pipelined, Cost::Write { bytes: MAX_USER_BYTES }, 3);
+    rig.push(1, Class::Continuation, SMALL, 1);
+    rig.poll();
+    assert_eq!(rig.queue.queued(), 2);
+}
+
+#[test]
+fn concurrency_falls_only_for_latency_that_load_causes() {
+    // Runs up to `clients` operations at a time, and returns how many the last round started.
+    let run = |rig: &mut Rig, clients: usize, latency_millis: fn(u64) -> u64| {
+        let round = |_| {
+            rig.push(0, Class::Pipelined, SMALL, clients - rig.queue.queued());
+            let started = rig.poll().len();
+            rig.now = rig.now.after(Duration::from_millis(latency_millis(started as u64)));
+            rig.finish_all();
+            started
+        };
+        (0..60).map(round).fold(0, |_, started| started)
+    };
+    let warm = || {
+        let mut rig = Rig::new(4096);
+        run(&mut rig, 1, |_| 10);
+        rig
+    };
+    assert!(run(&mut warm(), 400, |count| 4 * count) < 250, "a slow disk");
+    assert_eq!(run(&mut Rig::new(4096), 400, |_| 900), 400, "distant replicas");
+    assert_eq!(run(&mut warm(), 400, |_| 1_200), 400, "replicas that have become distant");
+    let mut rig = warm();
+    run(&mut rig, 1, |_| 1_500);
+    rig.push(0, Class::Interactive, SMALL, 400);
+    assert_eq!(rig.poll().len(), 400, "single slow operations");
+}
+
+#[test]
 fn each_class_waits_for_its_own_time() {
     let mut rig = Rig::new(1);
     for class in [Class::Interactive, Class::Pipelined, Class::Continuation, Class::Interactive] {
