@@ -46,7 +46,7 @@ pub(crate) use self::audit::BackupStep;
 pub(crate) use self::caller::{Caller, Requirement, Resource};
 use self::claims::Signer;
 pub(crate) use self::claims::{Claims, PeerScope, SESSION_TTL, Session};
-pub(crate) use self::connections::ConnectionSlot;
+pub(crate) use self::connections::{ConnectionSlot, SPARE_CONNECTIONS};
 pub(crate) use self::guarded::{GuardedBackend, WATCH_PERMISSIONS};
 pub(crate) use self::limits::{Admission, RequestCounts};
 use self::passwords::Passwords;

@@ -16,7 +16,8 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep_until, timeout};
 
 use self::pacer::Pacer;
-use crate::access::ConnectionSlot;
+use crate::access::{ConnectionSlot, SPARE_CONNECTIONS};
+use crate::backend::Backend;
 use crate::freeze::{Backlog, FreezeDetector, TrackedSocket};
 use crate::socket::Socket;
 use crate::tls::AcceptError;
@@ -68,15 +69,40 @@ impl Default for ConnectionLimits {
     }
 }
 
-/// Accepts connections until `shutdown` resolves, spawning a task for each on the runtime returned by
-/// `runtime`. Connections beyond the limit get `refusal`, except for a few spare ones. Returns the tasks that are still running.
+/// Who connects to a port.
+#[derive(Clone, Copy)]
+pub(crate) enum Audience<'a> {
+    /// Their connections run on the node's shards.
+    Clients(&'a dyn Backend),
+    /// Their connections stay on the current runtime, and get files that clients can't take.
+    Operators,
+}
+
+impl Audience<'_> {
+    fn runtime(self) -> Option<Handle> {
+        match self {
+            Self::Clients(node) => node.runtime(),
+            Self::Operators => None,
+        }
+    }
+
+    const fn spare_connections(self) -> usize {
+        match self {
+            Self::Clients(_) => SPARE_CONNECTIONS,
+            Self::Operators => 2 * SPARE_CONNECTIONS,
+        }
+    }
+}
+
+/// Accepts connections until `shutdown` resolves, spawning a task for each on the runtime for its
+/// `audience`. Connections beyond the limit get `refusal`, except for a few spare ones. Returns the tasks that are still running.
 pub(crate) async fn accept<F>(
     listener: &TcpListener,
     freezes: &FreezeDetector,
     limits: ConnectionLimits,
     shutdown: impl Future<Output = ()>,
     refusal: &[u8],
-    runtime: impl Fn() -> Option<Handle>,
+    audience: Audience<'_>,
     mut serve: impl FnMut(TrackedSocket, ConnectionSlot) -> F,
 ) -> JoinSet<()>
 where
@@ -101,7 +127,7 @@ where
         };
         let accept = poll_fn(|context| {
             // A socket belongs to the runtime that is current when it is accepted.
-            shard = shard.take().or_else(&runtime);
+            shard = shard.take().or_else(|| audience.runtime());
             let _guard = shard.as_ref().map(Handle::enter);
             let accepted = poll_accept(listener, &mut backlog, context);
             if accepted.is_pending() {
@@ -138,7 +164,12 @@ where
         if pacer.is_abandoned(&stream, Instant::now()) {
             continue;
         }
-        let slot = ConnectionSlot::new(&stream, connections.len(), limits.max_connections);
+        let slot = ConnectionSlot::new(
+            &stream,
+            connections.len(),
+            limits.max_connections,
+            audience.spare_connections(),
+        );
         if slot.as_ref().is_none_or(ConnectionSlot::is_spare) {
             refusals.record(if connections.len() >= limits.max_connections {
                 "the limit of connections is reached"

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
@@ -31,6 +31,18 @@ impl Socket {
         match self {
             Self::Plain(stream) => stream,
             Self::Tls(stream) => stream.get_ref().0,
+        }
+    }
+
+    /// Whether a read would return data. TLS has to decrypt its input to tell, since that may be only the
+    /// client's `close_notify`.
+    pub(crate) fn has_input(&mut self) -> bool {
+        match self {
+            Self::Plain(stream) => rustix::io::ioctl_fionread(stream.tcp()).unwrap_or(0) > 0,
+            Self::Tls(stream) => {
+                let input = Pin::new(stream).poll_fill_buf(&mut Context::from_waker(Waker::noop()));
+                !matches!(input, Poll::Ready(Ok([]) | Err(_)))
+            }
         }
     }
 

@@ -35,22 +35,22 @@ pub(crate) struct ConnectionSlot {
 }
 
 impl ConnectionSlot {
-    /// The slot for a new connection beside `open` others. Returns `None` if not even a spare one is free.
+    /// The slot for a new connection beside `open` others. Returns `None` if not even one of the `spare` ones is free.
     pub(crate) fn new(
         socket: &impl std::os::fd::AsFd,
         open: usize,
         max_connections: usize,
+        spare: usize,
     ) -> Option<Self> {
         let max_files = open_files::max_clients().map_or(usize::MAX, |max| max as usize);
         let usage = [(open, max_connections), (open_files::in_use(socket) as usize, max_files)];
         let is_below =
-            |bound: fn(usize) -> usize| usage.iter().all(|&(used, max)| used < bound(max));
-        let tier = if is_below(|max| max - max / OTHER_USERS_DIVISOR) {
+            |bound: &dyn Fn(usize) -> usize| usage.iter().all(|&(used, max)| used < bound(max));
+        let tier = if is_below(&|max| max - max / OTHER_USERS_DIVISOR) {
             Tier::Common
-        } else if is_below(|max| max) {
+        } else if is_below(&|max| max) {
             Tier::Reserved
-        } else if is_below(|max| max.saturating_add(SPARE_CONNECTIONS))
-            && open_files::can_accept_peer(socket)
+        } else if is_below(&|max| max.saturating_add(spare)) && open_files::can_accept_peer(socket)
         {
             Tier::Spare
         } else {

@@ -38,7 +38,7 @@ use crate::http::api_state::{ApiState, SharedApi};
 use crate::http::router::{Client, Router};
 use crate::http::sign_in::Peer;
 use crate::http::{HttpConfig, node};
-use crate::listener::{self, ConnectionLimits};
+use crate::listener::{self, Audience, ConnectionLimits};
 use crate::socket::Socket;
 use crate::tls::AppProtocol;
 
@@ -124,25 +124,23 @@ pub fn serve_with_limits(
             }
         };
         let (shutdown, freezes) = (shutdown.shared(), &api.config.freezes);
-        let accept = async |listener: Option<TcpListener>, limits, uses_shards: bool| {
+        let accept = async |listener: Option<TcpListener>, limits, audience| {
             let Some(listener) = listener else { return JoinSet::new() };
-            let (shutdown, runtime) =
-                (shutdown.clone(), || api.backend.runtime().filter(|_| uses_shards));
             listener::accept(
                 &listener,
                 freezes,
                 limits,
-                shutdown,
+                shutdown.clone(),
                 SERVICE_UNAVAILABLE,
-                runtime,
+                audience,
                 &serve,
             )
             .await
         };
         let admin_limits = ConnectionLimits { max_connections: MAX_ADMIN_CONNECTIONS, ..limits };
         let (clients, admins) = tokio::join!(
-            accept(Some(listeners.clients), limits, true),
-            accept(listeners.admin, admin_limits, false)
+            accept(Some(listeners.clients), limits, Audience::Clients(&*api.backend)),
+            accept(listeners.admin, admin_limits, Audience::Operators)
         );
         drop((closing_tx, api));
         tokio::join!(listener::drain(clients, limits), listener::drain(admins, limits));

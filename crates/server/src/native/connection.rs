@@ -65,7 +65,7 @@ pub fn serve_with_limits(
             };
             let Some(client) = client else { break };
             let slot =
-                ConnectionSlot::new(&client.stream, connections.len(), limits.max_connections);
+                ConnectionSlot::new(&client.stream, connections.len(), limits.max_connections, 0);
             let (api, closing) = (Arc::clone(&api), closing.clone());
             let runtime = api.backend.runtime();
             let task = async move {

@@ -4,9 +4,9 @@
 //! that falls too far behind loses its whole queue and is disconnected, so this node never drops a message
 //! silently.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -66,8 +66,8 @@ struct Registry {
     channels: BTreeMap<Bytes, Inboxes>,
     /// Copy-on-write, so that patterns can be matched without holding the lock.
     patterns: Arc<BTreeMap<Bytes, Inboxes>>,
-    /// Each pattern counts for the user who subscribed to it first.
-    pattern_leases: BTreeMap<Bytes, Lease>,
+    /// A pattern counts once for each user who subscribes to it. The subscribers own the leases.
+    pattern_leases: BTreeMap<(UserId, Bytes), Weak<Lease>>,
 }
 
 #[derive(Default)]
@@ -118,7 +118,7 @@ pub(super) struct Subscriber {
     channels: Arc<Channels>,
     id: u64,
     inbox: Arc<Inbox>,
-    names: BTreeSet<(SubscriptionKind, Bytes)>,
+    names: BTreeMap<(SubscriptionKind, Bytes), Option<Arc<Lease>>>,
 }
 
 impl Default for Channels {
@@ -129,24 +129,34 @@ impl Default for Channels {
 }
 
 impl Channels {
-    /// Returns a lease for [`Subscriber::add`] if the subscription is to a new pattern.
+    /// Returns a lease for [`Subscriber::add`] if the subscription is to a pattern.
     pub(super) fn lease(
         &self,
         user: UserId,
         kind: SubscriptionKind,
         name: &[u8],
-    ) -> Result<Option<Lease>, Failure> {
-        if kind == SubscriptionKind::Channel || self.registry.lock().patterns.contains_key(name) {
+    ) -> Result<Option<Arc<Lease>>, Failure> {
+        if kind == SubscriptionKind::Channel {
             return Ok(None);
         }
-        let lease = self.pattern_budget.lease(user, 1);
-        lease.map(Some).ok_or_else(|| Failure::err("the node's clients subscribe to too many different patterns: use channels, or wider patterns"))
+        let (leases, key) =
+            (&mut self.registry.lock().pattern_leases, (user, Bytes::copy_from_slice(name)));
+        if let Some(lease) = leases.get(&key).and_then(Weak::upgrade) {
+            return Ok(Some(lease));
+        }
+        let lease = self.pattern_budget.lease(user, 1).map(Arc::new);
+        let lease = lease.ok_or_else(|| Failure::err("the node's clients subscribe to too many different patterns: use channels, or wider patterns"))?;
+        if leases.len() >= 2 * MAX_PATTERNS {
+            leases.retain(|_, lease| lease.strong_count() > 0);
+        }
+        leases.insert(key, Arc::downgrade(&lease));
+        Ok(Some(lease))
     }
 
     pub(super) fn subscriber(self: &Arc<Self>) -> Subscriber {
         let (id, inbox) = (self.next_id.fetch_add(1, Ordering::Relaxed), Arc::default());
         self.registry.lock().inboxes.insert(id, Arc::clone(&inbox));
-        Subscriber { channels: Arc::clone(self), id, inbox, names: BTreeSet::new() }
+        Subscriber { channels: Arc::clone(self), id, inbox, names: BTreeMap::new() }
     }
 
     /// An upper bound for the work of finding a channel's subscribers.
@@ -221,9 +231,6 @@ impl Registry {
         inboxes.remove(&id);
         if inboxes.is_empty() {
             names.remove(name);
-            if kind == SubscriptionKind::Pattern {
-                self.pattern_leases.remove(name);
-            }
         }
     }
 }
@@ -250,17 +257,16 @@ impl Inbox {
 }
 
 impl Subscriber {
-    pub(super) fn add(&mut self, kind: SubscriptionKind, name: &[u8], lease: Option<Lease>) {
+    pub(super) fn add(&mut self, kind: SubscriptionKind, name: &[u8], lease: Option<Arc<Lease>>) {
         let name = Bytes::copy_from_slice(name);
         let mut registry = self.channels.registry.lock();
-        registry.pattern_leases.extend(lease.map(|lease| (name.clone(), lease)));
         let inboxes = registry.names(kind).entry(name.clone()).or_default();
         inboxes.insert(self.id, Arc::clone(&self.inbox));
-        self.names.insert((kind, name));
+        self.names.insert((kind, name), lease);
     }
 
     pub(super) fn remove(&mut self, kind: SubscriptionKind, name: &Bytes) {
-        if self.names.remove(&(kind, name.clone())) {
+        if self.names.remove(&(kind, name.clone())).is_some() {
             self.channels.registry.lock().remove(kind, name, self.id);
         }
     }
@@ -291,7 +297,7 @@ impl Subscriber {
             // The client may have unsubscribed meanwhile.
             if self
                 .names
-                .contains(&name.unwrap_or_else(|| (SubscriptionKind::Channel, channel.clone())))
+                .contains_key(&name.unwrap_or_else(|| (SubscriptionKind::Channel, channel.clone())))
             {
                 bytes += message.charge.bytes;
                 deliveries.push(Delivery { pattern, channel, payload });
@@ -308,7 +314,7 @@ impl Drop for Subscriber {
     fn drop(&mut self) {
         let mut registry = self.channels.registry.lock();
         registry.inboxes.remove(&self.id);
-        for (kind, name) in &self.names {
+        for (kind, name) in self.names.keys() {
             registry.remove(*kind, name, self.id);
         }
     }

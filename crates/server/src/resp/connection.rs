@@ -120,7 +120,6 @@ pub fn serve_with_limits(
                 }
             }
         };
-        let runtime = || api.backend.runtime();
         let freezes = &api.config.freezes;
         let connections = listener::accept(
             &listener,
@@ -128,7 +127,7 @@ pub fn serve_with_limits(
             limits,
             shutdown,
             TOO_MANY_CLIENTS,
-            runtime,
+            listener::Audience::Clients(&*api.backend),
             serve,
         )
         .await;
@@ -165,6 +164,8 @@ struct Connection {
     is_pipelining: bool,
     /// Whether the commands of a transaction are being executed.
     is_executing_transaction: bool,
+    /// Whether all commands that were read have started, so that stopping skips none.
+    has_started_all: bool,
     /// Whether to close the connection once the commands that have arrived are answered.
     is_draining: bool,
     /// Whether the client's input has ended.
@@ -203,6 +204,7 @@ impl Connection {
             departure: Departure::default(),
             is_pipelining: false,
             is_executing_transaction: false,
+            has_started_all: false,
             is_draining: false,
             is_eof: false,
             has_replied: false,
@@ -333,7 +335,11 @@ impl Connection {
                     self.reply(Err(Failure::err(excess))).await?;
                 }
                 // More commands may arrive while a large reply is sent.
-                Ok(None) if !self.batch.is_empty() => self.drain_batch().await?,
+                Ok(None) if !self.batch.is_empty() => {
+                    self.has_started_all = true;
+                    self.drain_batch().await?;
+                    self.has_started_all = false;
+                }
                 Ok(None) => break,
                 Err(error) => {
                     self.drain_batch().await?;
@@ -555,7 +561,7 @@ impl Connection {
         }
         self.stream.try_write(&mut self.write_buf)?;
         // Commands that are still buffered run, as in Redis, and so does the rest of a transaction.
-        let may_stop = self.read_buf.is_empty() && !self.is_executing_transaction;
+        let may_stop = self.has_started_all && self.read_buf.is_empty();
         tokio::select! {
             biased;
             response = self.batch.next() => return Ok(response),

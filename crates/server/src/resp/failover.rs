@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use stator_core::identity::NodeId;
-use stator_core::ring::view::Suspicion;
+use stator_core::ring::view::{Suspicion, View};
 use tokio::sync::{Notify, broadcast};
 
 use super::api_state::ApiState;
@@ -106,6 +106,12 @@ fn usable_members(api: &ApiState, suspects: &mut Suspects) -> BTreeSet<NodeId> {
     view.ring.iter().flat_map(|ring| ring.members.keys().copied()).filter(is_usable).collect()
 }
 
+fn suspects_all_peers(view: &View) -> bool {
+    let members = view.ring.iter().flat_map(|ring| ring.members.keys());
+    let mut peers = members.filter(|node| **node != view.me).peekable();
+    peers.peek().is_some() && peers.all(|peer| view.suspected.contains_key(peer))
+}
+
 /// Watches the cluster until the API is dropped.
 pub(super) async fn watch(api: Weak<ApiState>) {
     let mut last: Option<(BTreeSet<NodeId>, Topology)> = None;
@@ -118,6 +124,10 @@ pub(super) async fn watch(api: Weak<ApiState>) {
         }
         let members = usable_members(&api, &mut suspects);
         if last.as_ref().is_some_and(|(old_members, _)| *old_members == members) {
+            continue;
+        }
+        // This node has probably been cut off, and is about to stop naming itself.
+        if suspects_all_peers(&api.backend.view()) && can_be_master(&api) {
             continue;
         }
         let Ok(topology) = Topology::fetch(&api).await else { continue };

@@ -152,7 +152,7 @@ impl Subscriptions {
         channels: &Arc<Channels>,
         kind: SubscriptionKind,
         name: &[u8],
-        lease: Option<Lease>,
+        lease: Option<Arc<Lease>>,
     ) {
         self.subscriber.get_or_insert_with(|| channels.subscriber()).add(kind, name, lease);
     }

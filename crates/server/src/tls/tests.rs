@@ -146,3 +146,22 @@ async fn reads_pem_with_bom_crlf_and_utf16() {
         connect(&tls, trusted).await.expect("the handshake succeeds");
     }
 }
+
+#[tokio::test]
+async fn close_notify_is_no_input() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let trusted = write(&files(&dir));
+    let tls = Tls::Required(Identity::read(files(&dir)).expect("usable"));
+    let (mut client, mut socket) = connect(&tls, trusted).await.expect("the handshake succeeds");
+    client.write_all(b"ab").await.expect("open");
+    assert_eq!(socket.read_u8().await.ok(), Some(b'a'));
+    client.shutdown().await.expect("open");
+    assert!(socket.has_input());
+    assert_eq!(socket.read_u8().await.ok(), Some(b'b'));
+    let ended = async {
+        while socket.has_input() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    assert!(tokio::time::timeout(TIMEOUT, ended).await.is_ok());
+}

@@ -41,6 +41,19 @@ fn many_slow_subscribers_share_one_limit() {
 }
 
 #[test]
+fn pattern_counts_only_for_users_who_still_have_it() {
+    let channels = Arc::<Channels>::default();
+    let subscribe = |user| {
+        let (mut subscriber, kind) = (channels.subscriber(), SubscriptionKind::Pattern);
+        subscriber.add(kind, b"n*", channels.lease(UserId(user), kind, b"n*").ok().flatten());
+        subscriber
+    };
+    let (first, _others) = (subscribe(1), [subscribe(2), subscribe(2)]);
+    drop(first);
+    assert_eq!([1, 2].map(|user| channels.pattern_budget.used_by(UserId(user))), [0, 1]);
+}
+
+#[test]
 fn unsubscribe_stops_delivery_and_frees_memory() {
     let channels = Arc::<Channels>::default();
     let mut subscriber = subscribe(&channels, "news");

@@ -187,9 +187,8 @@ impl Stream {
     }
 
     /// Whether the client has closed its side, and all its commands were read.
-    pub(super) fn has_ended(&self) -> bool {
-        self.is_closed_by_client()
-            && rustix::io::ioctl_fionread(self.stream.tcp()).unwrap_or(0) == 0
+    pub(super) fn has_ended(&mut self) -> bool {
+        self.is_closed_by_client() && !self.stream.has_input()
     }
 
     /// Reads without a timeout.

@@ -110,6 +110,20 @@ async fn long_write_times_out_after_eof() {
 }
 
 #[tokio::test]
+async fn last_write_of_pipeline_runs_although_client_leaves() {
+    let node = memory_node().gated(|operation| !operation.is_write());
+    let api = Api::open(node.clone()).await;
+    let mut leaving = api.connect().await;
+    leaving.send(b"GET a\r\nSET a 1\r\n").await;
+    node.gate.wait_for_started(1).await;
+    tokio::time::sleep(Duration::from_millis(400)).await;
+    leaving.stream.shutdown().await.expect("it is open");
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    node.gate.release(1);
+    assert_eq!(leaving.read_to_end().await[0], "nil", "the write's turn has come");
+}
+
+#[tokio::test]
 async fn read_ends_when_client_leaves_but_not_when_it_half_closes() {
     let node = memory_node().gated(|_| true);
     let api = Api::open(node.clone()).await;
