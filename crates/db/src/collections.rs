@@ -157,7 +157,7 @@ impl Db<'_> {
                     index_result.members.iter().map(|(_, name)| MEMBER_BYTES + name.len()).sum();
                 return self.budget.reserve(bytes).await.map(|()| index_result.members);
             }
-            object.value(MAX_DOCUMENT_BYTES).await?
+            return Box::pin(object.scan_by_score(range, limit)).await;
         };
         let Some(Document::Sorted(members)) = document else { return Ok(Vec::new()) };
         let rank = |(name, text): (Bytes, Bytes)| {

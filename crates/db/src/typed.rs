@@ -18,11 +18,12 @@ use stator_core::protocol::request::{
     GetResponse, ListEntry, ListPage, ListPosition, ListRequest, MemberListing, RequestError,
 };
 use stator_core::quorum::{Level, QuorumOptions};
-use stator_core::types::{Document, Head, Kind, TypeError, member_value};
+use stator_core::types::{Document, Head, Kind, Rank, Score, ScoreRange, TypeError, member_value};
 
 pub use self::update::UpdateOutcome;
 pub(crate) use self::update::{expire, put, retry, update};
 use crate::budget::NESTED_BYTES;
+use crate::collections::MAX_DOCUMENT_BYTES;
 use crate::{Db, Error, MEMBER_BYTES, json};
 
 /// The number of rows read or written concurrently.
@@ -111,13 +112,50 @@ impl<'a> TypedObject<'a> {
                 value.insert(member.name, member.value);
             }
             if bytes > max_bytes {
-                return Err(Error::invalid(format!(
-                    "the members have more than {max_bytes} bytes: read them by name, in pages with ?limit=1000, or with HSCAN or SSCAN"
-                )));
+                return Err(too_many_members(max_bytes));
             }
             after = page.next;
             if after.is_none() {
                 return Ok(Some(value).filter(|value| !value.is_empty()));
+            }
+        }
+    }
+
+    /// Finds the first `limit` members of a sorted set's range without an index. It reads all members, but keeps
+    /// only candidates, so the set may exceed the read limit.
+    pub(crate) async fn scan_by_score(
+        &self,
+        range: &ScoreRange,
+        limit: usize,
+    ) -> Result<Vec<Rank>, Error> {
+        let size = |(_, name): &Rank| MEMBER_BYTES + name.len();
+        let (mut ranks, mut after) = (Vec::new(), None);
+        let (mut bytes, mut reserved_bytes) = (0, 0);
+        loop {
+            let scope = self.db.budget.scope();
+            let db = self.db.with_budget(&scope);
+            let object = TypedObject::new(&db, self.key, self.reply.clone());
+            let page = object.page(Container::Sorted, after, PAGE_SIZE).await?;
+            let page_ranks = page
+                .members
+                .into_iter()
+                .map(|member| (Score::from_value(&member.value), member.name));
+            for rank in page_ranks.filter(|rank| range.contains(rank)) {
+                bytes += size(&rank);
+                ranks.push(rank);
+            }
+            drop(scope);
+            if ranks.len() / 2 > limit {
+                ranks = range.select(ranks, limit);
+                bytes = ranks.iter().map(size).sum();
+            }
+            if bytes - ranks.len() * MEMBER_BYTES > MAX_DOCUMENT_BYTES {
+                return Err(too_many_members(MAX_DOCUMENT_BYTES));
+            }
+            self.db.budget.reserve(bytes.saturating_sub(reserved_bytes)).await?;
+            (reserved_bytes, after) = (reserved_bytes.max(bytes), page.next);
+            if after.is_none() {
+                return Ok(range.select(ranks, limit));
             }
         }
     }
@@ -266,6 +304,12 @@ impl<'a> TypedObject<'a> {
         }
         Some(members).filter(|members| !members.is_empty())
     }
+}
+
+fn too_many_members(max_bytes: usize) -> Error {
+    Error::invalid(format!(
+        "the members have more than {max_bytes} bytes: read them by name, in pages with ?limit=1000, or with HSCAN or SSCAN"
+    ))
 }
 
 /// Reads the head and the rows of the members in `names`.
