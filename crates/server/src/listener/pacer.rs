@@ -11,7 +11,10 @@ use tokio::runtime::Handle;
 
 /// How many connections are accepted before waiting for a shard to catch up.
 const MAX_BURST: usize = 8;
-/// Bounds that wait, so that a hung shard doesn't block the connections of other shards.
+/// Once the backlog hasn't been empty for this long, connections are accepted one at a time. An idle shard catches up
+/// at once, so this slows them only on a busy one.
+const MIN_FLOOD_TIME: Duration = Duration::from_millis(500);
+/// Bounds the wait for a shard, so that a hung shard doesn't block the connections of other shards.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(250);
 /// If the backlog hasn't been empty for this long, a client that has closed its side has probably given up.
 /// Otherwise it may still wait for a response, as `nc -N` does.
@@ -37,8 +40,9 @@ impl Pacer {
     /// Call before spawning a connection on `runtime`. After each burst, waits until the runtime has run the
     /// tasks that are ready now.
     pub(super) async fn wait(&mut self, runtime: &Handle) {
+        let is_flood = self.busy_since.is_some_and(|since| since.elapsed() >= MIN_FLOOD_TIME);
         self.burst = (self.burst + 1) % MAX_BURST;
-        if self.burst == 0 {
+        if self.burst == 0 || is_flood {
             let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, runtime.spawn(async {})).await;
         }
     }
@@ -75,6 +79,8 @@ mod tests {
             pacer.wait(hung.handle()).await;
             assert!(started_at.elapsed() >= CATCH_UP_TIMEOUT);
         }
+        pacer.busy_since = Instant::now().checked_sub(MIN_FLOOD_TIME);
+        assert!(pacer.wait(hung.handle()).now_or_never().is_none(), "a flood has no bursts");
         hung.shutdown_background();
     }
 
