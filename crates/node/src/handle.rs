@@ -314,6 +314,12 @@ impl NodeHandle {
         levels.max().unwrap_or(ServiceLevel::Full)
     }
 
+    /// The members that have stopped responding to a shard. That shows long before the failure detector doubts them.
+    pub fn silent_peers(&self) -> Vec<NodeId> {
+        let shards = self.shared.shards.mailboxes().iter();
+        shards.flat_map(|shard| shard.service.silent_peers.lock().clone()).collect()
+    }
+
     pub fn me(&self) -> NodeId {
         self.shared.me.node
     }

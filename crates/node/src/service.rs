@@ -3,6 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use stator_core::identity::NodeId;
 use stator_core::shard::Shard;
 use stator_core::time::Instant;
 
@@ -28,6 +30,7 @@ pub(crate) struct ServiceFlags {
     pub(crate) has_served: AtomicBool,
     is_filling: AtomicBool,
     lacks_quorum: AtomicBool,
+    pub(crate) silent_peers: Mutex<Vec<NodeId>>,
 }
 
 impl ServiceFlags {
@@ -60,6 +63,7 @@ impl ServiceMonitor {
         self.quorum_lost_at = core.lacks_quorum().then(|| self.quorum_lost_at.unwrap_or(now));
         let lacks_quorum = self.quorum_lost_at.is_some_and(|at| now.since(at) >= QUORUM_GRACE);
         flags.lacks_quorum.store(lacks_quorum, Ordering::Relaxed);
+        *flags.silent_peers.lock() = core.silent_peers().collect();
         flags.is_filling.store(core.is_being_filled(), Ordering::Relaxed);
     }
 }

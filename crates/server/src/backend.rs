@@ -118,6 +118,11 @@ pub trait Backend: Send + Sync + 'static {
         ServiceLevel::Full
     }
 
+    /// The members that have stopped responding to requests.
+    fn silent_peers(&self) -> Vec<NodeId> {
+        Vec::new()
+    }
+
     fn me(&self) -> NodeId;
 
     fn name(&self) -> &str;

@@ -205,6 +205,12 @@ impl Shard {
         })
     }
 
+    /// The members that have stopped responding to this shard, although the failure detector may still trust them.
+    pub fn silent_peers(&self) -> impl Iterator<Item = NodeId> {
+        let members = self.shared.view.ring.iter().flat_map(|ring| ring.members.keys().copied());
+        members.filter(|&peer| self.shared.peers.probes.is_silent(peer))
+    }
+
     /// Whether the node has lost its store or has just joined, and still lacks partitions of this shard.
     pub fn is_being_filled(&self) -> bool {
         let Shared { view, slot, readable, .. } = &self.shared;

@@ -500,6 +500,10 @@ impl Backend for GuardedBackend {
         self.node.service_level()
     }
 
+    fn silent_peers(&self) -> Vec<NodeId> {
+        self.node.silent_peers()
+    }
+
     fn me(&self) -> NodeId {
         self.node.me()
     }

@@ -99,6 +99,10 @@ impl Backend for NodeHandle {
         NodeHandle::service_level(self)
     }
 
+    fn silent_peers(&self) -> Vec<NodeId> {
+        NodeHandle::silent_peers(self)
+    }
+
     fn me(&self) -> NodeId {
         NodeHandle::me(self)
     }

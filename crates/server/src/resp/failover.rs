@@ -95,21 +95,22 @@ impl Suspects {
     fn is_gone(&self, node: NodeId) -> bool {
         self.0.get(&node).is_some_and(|&checks| checks >= MAX_DOUBTED_CHECKS)
     }
+
+    fn has_all_peers(&self, view: &View) -> bool {
+        let members = view.ring.iter().flat_map(|ring| ring.members.keys());
+        let mut peers = members.filter(|node| **node != view.me).peekable();
+        peers.peek().is_some() && peers.all(|peer| self.0.contains_key(peer))
+    }
 }
 
 /// The members that can serve clients, as far as this node knows.
 fn usable_members(api: &ApiState, suspects: &mut Suspects) -> BTreeSet<NodeId> {
     let view = api.backend.view();
-    suspects.update(&view.suspected);
+    let silent = api.backend.silent_peers().into_iter().map(|peer| (peer, Suspicion::Doubted));
+    suspects.update(&silent.chain((*view.suspected).clone()).collect());
     let is_usable =
         |&node: &NodeId| if node == view.me { can_be_master(api) } else { !suspects.is_gone(node) };
     view.ring.iter().flat_map(|ring| ring.members.keys().copied()).filter(is_usable).collect()
-}
-
-fn suspects_all_peers(view: &View) -> bool {
-    let members = view.ring.iter().flat_map(|ring| ring.members.keys());
-    let mut peers = members.filter(|node| **node != view.me).peekable();
-    peers.peek().is_some() && peers.all(|peer| view.suspected.contains_key(peer))
 }
 
 /// Watches the cluster until the API is dropped.
@@ -127,7 +128,7 @@ pub(super) async fn watch(api: Weak<ApiState>) {
             continue;
         }
         // This node has probably been cut off, and is about to stop naming itself.
-        if suspects_all_peers(&api.backend.view()) && can_be_master(&api) {
+        if suspects.has_all_peers(&api.backend.view()) && can_be_master(&api) {
             continue;
         }
         let Ok(topology) = Topology::fetch(&api).await else { continue };

@@ -145,7 +145,8 @@ impl Topology {
         let master = if can_be_master(api) {
             local.as_ref()
         } else {
-            sentinels.iter().find(|node| node.is_up)
+            let silent = api.backend.silent_peers();
+            sentinels.iter().filter(|node| node.is_up).min_by_key(|node| silent.contains(&node.id))
         };
         Ok(Self { master: master.cloned(), local, sentinels })
     }
