@@ -9,11 +9,9 @@ use stator_core::time::WallTime;
 use stator_core::types::{Document, Kind, Rank, Score, ScoreRange, TypeError, Update, parse_score};
 
 use crate::budget::NESTED_BYTES;
-use crate::typed::{self, TypedObject};
+use crate::typed::{self, MAX_DOCUMENT_BYTES, TypedObject};
 use crate::{Db, Draft, Error, Expiry, MEMBER_BYTES, UpdateOutcome, json, outline};
 
-/// The maximum size of a set or map that can be read in full.
-pub const MAX_DOCUMENT_BYTES: usize = 64 << 20;
 /// A cursor omits this many low bits of a member's token, so that it fits in a double.
 const CURSOR_SHIFT: u32 = 11;
 

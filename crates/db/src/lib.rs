@@ -43,7 +43,7 @@ pub use budget::{
     MEMBER_BYTES, Meter, RequestBudget, Resources, STEPS_PER_YIELD, UNRESERVED_BYTES,
 };
 pub use bulk_delete::BulkDelete;
-pub use collections::{MAX_DOCUMENT_BYTES, MemberPage, as_string, has_members};
+pub use collections::{MemberPage, as_string, has_members};
 pub use db::{Db, Expiry};
 pub use error::{Error, HAS_SIBLINGS, MAX_REQUEST_BYTES, SizeLimit};
 pub use keys::KeyScan;
@@ -52,5 +52,5 @@ pub use objects::{Idempotency, Mutation, MutationOutcome, Preconditions, Put};
 pub use rescue::{DoubtfulPolicy, ReplicaSummary, RescueOutcome, VersionVerdict, classify_version};
 pub use scan::{Scan, Throttle, ThrottledScan};
 pub use strong::{Draft, Watch};
-pub use typed::{UpdateOutcome, outline};
+pub use typed::{MAX_DOCUMENT_BYTES, UpdateOutcome, outline};
 pub use values::Lookup;

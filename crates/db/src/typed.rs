@@ -23,9 +23,10 @@ use stator_core::types::{Document, Head, Kind, Rank, Score, ScoreRange, TypeErro
 pub use self::update::UpdateOutcome;
 pub(crate) use self::update::{expire, put, retry, update};
 use crate::budget::NESTED_BYTES;
-use crate::collections::MAX_DOCUMENT_BYTES;
 use crate::{Db, Error, MEMBER_BYTES, json};
 
+/// The maximum size of a set or map that can be read in full.
+pub const MAX_DOCUMENT_BYTES: usize = 64 << 20;
 /// The number of rows read or written concurrently.
 const BATCH_SIZE: usize = 64;
 /// The budget cost of reading or writing a row.
