@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::harness::{Node, assert_success, path, read, run, stator, wait_until};
+use crate::harness::{Node, assert_success, free_ports, path, read, run, stator, wait_until};
 
 /// Returns the effective settings, as printed by `serve … --print-config`.
 fn settings(arguments: &[&str], variables: &[(&str, &str)]) -> String {
@@ -160,11 +160,13 @@ impl Pod {
         assert_success(&run(stator(&["cert", "127.0.0.1", "--dir", &pod.localize("/tls/")])));
         let manifest = read("packaging/kubernetes/statefulset.yaml");
         // The harness sets the node's name and addresses.
-        let skipped = ["STATOR_NAME", "STATOR_ADVERTISE", "STATOR_SHUTDOWN_DELAY"];
+        let skipped =
+            ["STATOR_NAME", "STATOR_ADVERTISE", "STATOR_ADMIN_PORT", "STATOR_SHUTDOWN_DELAY"];
         pod.variables = inline_variables(&manifest)
             .filter(|(name, _)| name.starts_with("STATOR_") && !skipped.contains(name))
             .map(|(name, value)| (name.to_owned(), pod.localize(value)))
             .collect();
+        pod.variables.push(("STATOR_ADMIN_PORT".to_owned(), free_ports(1).to_string()));
         let secret = assert_success(&run(stator(&["secret"])));
         pod.variables.push(("STATOR_SECRET".to_owned(), secret.trim().to_owned()));
         let exports: Vec<String> =
