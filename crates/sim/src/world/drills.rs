@@ -4,6 +4,7 @@
 
 mod availability;
 mod cancel;
+mod collections;
 mod conversion;
 mod counters;
 mod expiry;
@@ -158,9 +159,17 @@ impl Drill {
         node: usize,
         call: impl AsyncFnOnce(Db<'_>) -> T + 'static,
     ) -> T {
+        self.call_node(node, async |node| call(node.db()).await)
+    }
+
+    fn call_node<T: 'static>(
+        &mut self,
+        node: usize,
+        call: impl AsyncFnOnce(SimulatedNode) -> T + 'static,
+    ) -> T {
         let output = Rc::new(Cell::new(None));
         let slot = Rc::clone(&output);
-        let task = |node: SimulatedNode| async move { call(node.db()).await };
+        let task = |node: SimulatedNode| async move { call(node).await };
         self.world.spawn(node, task, move |_, result| slot.set(result));
         self.world.finish_tasks();
         output.take().expect("the node responds")

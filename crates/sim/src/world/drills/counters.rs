@@ -299,7 +299,7 @@ fn busy_counter_state_stays_bounded() {
 }
 
 /// Deletes a key, or overwrites it with 0, through one replica.
-fn overwrite(
+pub(super) fn overwrite(
     drill: &mut Drill,
     node: usize,
     key: &ObjectKey,

@@ -1,0 +1,166 @@
+//! An update of a collection takes several writes. Whichever of them fails, no empty collection hides a concurrent
+//! write (safety rule 24).
+
+use std::future::ready;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use stator_core::membership::admin::AdminResult;
+use stator_core::object::ObjectKey;
+use stator_core::protocol::request::{ClientResult, Operation, RequestError};
+use stator_core::quorum::{Level, QuorumOptions};
+use stator_core::ring::view::View;
+use stator_core::time::{Instant, WallTime};
+use stator_core::types::{Document, Update};
+use stator_db::{Db, Expiry, KeyLock, Mutation, Node};
+
+use super::counters::overwrite;
+use super::{Drill, SimulatedNode, add, in_field, key, run_drill};
+
+/// A node that refuses all puts after the first few.
+struct FailingNode {
+    node: SimulatedNode,
+    puts_left: AtomicUsize,
+}
+
+impl Node for FailingNode {
+    fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientResult> {
+        let take_put = || {
+            let decrement = |left: usize| left.checked_sub(1);
+            self.puts_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok()
+        };
+        if matches!(operation, Operation::Put(_)) && !take_put() {
+            return ready(Err(RequestError::Overloaded)).boxed();
+        }
+        self.node.request(operation, timeout)
+    }
+
+    fn enable_types(&self, timeout: Duration) -> BoxFuture<'_, AdminResult> {
+        self.node.enable_types(timeout)
+    }
+
+    fn lock(&self, key: &ObjectKey, timeout: Duration) -> BoxFuture<'_, Option<KeyLock>> {
+        self.node.lock(key, timeout)
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()> {
+        self.node.sleep(duration)
+    }
+
+    fn view(&self) -> Arc<View> {
+        self.node.view()
+    }
+
+    fn wall_time(&self) -> WallTime {
+        self.node.wall_time()
+    }
+
+    fn instant(&self) -> Instant {
+        self.node.instant()
+    }
+}
+
+fn member(name: &'static str, is_inserted: bool) -> Update {
+    Update::Members([(name.into(), is_inserted)].into())
+}
+
+fn field(text: &'static str) -> Update {
+    in_field(Update::Set(Document::Register(text.into())))
+}
+
+/// Runs an update that may make only `puts` writes, and returns whether it was acknowledged.
+fn update_until_failure(
+    drill: &mut Drill,
+    node: usize,
+    key: &ObjectKey,
+    update: Update,
+    puts: usize,
+) -> bool {
+    let key = key.clone();
+    drill.call_node(node, async move |node| {
+        let node = FailingNode { node, puts_left: puts.into() };
+        let quorum = QuorumOptions { w: Some(Level::Count(1)), ..QuorumOptions::default() };
+        let db = Db::new(&node, Duration::from_secs(2), 1 << 20).with_quorum(quorum);
+        db.update(&key, &update, Expiry::Never).await.is_ok()
+    })
+}
+
+/// The put removes the older members, so the later update's head alone would hide it behind an empty collection.
+#[test]
+#[ignore = "fails until a head's rank follows its members"]
+fn failed_insertion_does_not_hide_concurrent_put() {
+    // The earlier updates of the key, the update that fails, and the value if it succeeds.
+    let cases = [
+        (vec![], member("new", true), r#"["new"]"#),
+        (vec![member("old", true)], member("new", true), r#"["new"]"#),
+        (vec![field("old")], field("new"), r#"{"field":"new"}"#),
+        (vec![member("old", true), member("old", false)], field("new"), r#"{"field":"new"}"#),
+    ];
+    let with_puts = |case| (1..=3).map(move |puts| (case, puts));
+    let runs: Vec<_> = cases.iter().flat_map(with_puts).collect();
+    let key_of = |index: usize| key("redis.0", format!("key{index}"));
+    // The update has a read quorum on the majority's side, and is blind on the other.
+    for (put_node, update_node) in [(2, 0), (0, 2)] {
+        run_drill(3, 1, |drill| {
+            for (index, ((earlier, ..), _)) in runs.iter().enumerate() {
+                for update in earlier {
+                    drill.update(0, &key_of(index), update.clone(), Expiry::Never);
+                }
+            }
+            drill.wait(1);
+            drill.split(&[2], 60);
+            drill.wait(15);
+            for index in 0..runs.len() {
+                assert!(overwrite(drill, put_node, &key_of(index), None, true));
+            }
+            drill.wait(5);
+            let mut expected = Vec::new();
+            for (index, ((_, update, value), puts)) in runs.iter().enumerate() {
+                let is_acknowledged =
+                    update_until_failure(drill, update_node, &key_of(index), update.clone(), *puts);
+                assert!(is_acknowledged || *puts < 3, "three writes are enough");
+                expected.push(if is_acknowledged { *value } else { "0" });
+            }
+            drill.wait(90);
+            for (index, expected) in expected.into_iter().enumerate() {
+                let key = key_of(index);
+                assert_eq!(drill.get(1, &key).as_deref(), Ok(expected), "run {index}");
+                // No member of an update that lost returns with the next collection.
+                drill.write(1, &key, Mutation::Delete).expect("deleted");
+                drill.update(1, &key, member("next", true), Expiry::Never);
+                assert_eq!(drill.get(0, &key).as_deref(), Ok(r#"["next"]"#), "run {index}");
+            }
+        });
+    }
+}
+
+/// A map normally wins over a set or a counter, but not if it has no member.
+#[test]
+#[ignore = "fails until a head's rank follows its members"]
+fn failed_insertion_does_not_hide_concurrent_type() {
+    let emptied = vec![field("old"), Update::Fields([("field".into(), None)].into())];
+    let others = [(add(1), "1"), (member("new", true), r#"["new"]"#)];
+    for bucket in ["default", "redis.0"] {
+        for (earlier, (other, value)) in [vec![], emptied.clone()].into_iter().zip(&others) {
+            run_drill(3, 1, |drill| {
+                let (failed, succeeded) = (key(bucket, "failed"), key(bucket, "succeeded"));
+                for update in &earlier {
+                    drill.update(0, &failed, update.clone(), Expiry::Never);
+                }
+                drill.wait(1);
+                drill.split(&[2], 40);
+                drill.wait(15);
+                for (key, puts) in [(&failed, 1), (&succeeded, 3)] {
+                    drill.update(0, key, other.clone(), Expiry::Never);
+                    assert_eq!(update_until_failure(drill, 2, key, field("new"), puts), puts == 3);
+                }
+                drill.wait(90);
+                assert_eq!(drill.get(1, &failed).as_deref(), Ok(*value));
+                assert_eq!(drill.get(1, &succeeded).as_deref(), Ok(r#"{"field":"new"}"#));
+            });
+        }
+    }
+}
