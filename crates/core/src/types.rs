@@ -9,6 +9,7 @@
 //! ```text
 //! document   values and updates as clients see them, and what an update means without concurrency
 //! row        computes a row's value from its entries
+//! head_rank  when a set or map wins over a concurrent put or another type
 //! runs       the ids of a counter's runs, and which of them a delete remembers
 //! score      the order of a sorted set
 //! change     applies a write to a row, at the minting replica
@@ -18,6 +19,7 @@
 mod change;
 mod compact;
 mod document;
+mod head_rank;
 mod row;
 mod runs;
 mod score;
@@ -28,6 +30,7 @@ use std::time::Duration;
 pub use change::{Change, Edit, Minter, Seen, without_expired};
 pub use compact::{compact_row, is_past_retention, retention_end, without_deleted};
 pub use document::{Document, Kind, Tally, TypeError, Update, parse_score};
+pub use head_rank::{member_rank, needs_raise};
 pub(crate) use row::counter_base;
 pub use row::{Head, member_value};
 pub(crate) use runs::{created_at as counter_created_at, deleted as deleted_runs};

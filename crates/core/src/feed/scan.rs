@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::gets::Claim;
 use super::position::ScanPosition;
 use super::{FeedSpec, OperationTag, Source};
-use crate::object::{Cell, ObjectKey};
+use crate::object::ObjectKey;
 use crate::protocol::changes::{Fingerprint, Offset};
 use crate::protocol::request::{ListEntry, ListPage, ListPosition, ListRequest, Operation};
 use crate::quorum::QuorumOptions;
@@ -111,9 +111,8 @@ impl Scan {
         let is_watched = |key: &ObjectKey| key.key().as_bytes().starts_with(&spec.prefix);
         let entries = page.entries.iter().filter(|entry| is_watched(&entry.key));
         self.watched_positions.extend(entries.map(|entry| entry.position.clone()));
-        let claim = |(micros, ListEntry { key, outline, .. })| {
-            let has_members =
-                outline.entries().iter().any(|entry| matches!(entry.cell, Cell::Head(_)));
+        let claim = |(micros, ListEntry { key, outline, .. }): (_, ListEntry)| {
+            let has_members = outline.has_collection_head();
             let fingerprint =
                 if has_members { Fingerprint::MEMBER } else { Fingerprint::from_state(&outline) };
             let is_skipped = outline.newest_stamp().wall() < self.position.written_since

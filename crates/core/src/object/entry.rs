@@ -22,7 +22,8 @@ pub type Slot = Option<Bytes>;
 pub struct Entry {
     pub dot: Dot,
     pub stamp: Stamp,
-    /// In a member's row, the head's stamp from the update that created this entry.
+    /// In a member's row, the head's stamp from the update that created this entry. In a collection's head,
+    /// its rank (safety rule 24).
     pub since: Stamp,
     pub slot: Slot,
     pub cell: Cell,

@@ -144,6 +144,11 @@ impl ObjectState {
             || self.entries.iter().any(|entry| entry.cell.is_value())
     }
 
+    /// Whether this is or was the head of a set or map, even if another value has won over it.
+    pub fn has_collection_head(&self) -> bool {
+        self.entries.iter().any(|entry| matches!(entry.cell, Cell::Head(_)))
+    }
+
     /// A state with this state's vector, the given siblings, and no entries.
     pub(crate) fn with_siblings(&self, mut siblings: Vec<Sibling>) -> Self {
         siblings.sort_by_key(|sibling| sibling.dot);

@@ -84,8 +84,7 @@ pub(super) fn cleared_at(key: &ObjectKey, state: &ObjectState) -> Option<WallTim
     let keeps_row = siblings.clone().any(|sibling| sibling.live(expiry).is_some());
     let sizes =
         siblings.map(|item| item.content.bytes()).chain(entries.map(|item| item.cell.bytes()));
-    let is_large =
-        head.container(WallTime::default()).is_some() || sizes.sum::<usize>() > LARGE_HEAD_BYTES;
+    let is_large = state.has_collection_head() || sizes.sum::<usize>() > LARGE_HEAD_BYTES;
     (is_large || keeps_row).then_some(expiry)
 }
 

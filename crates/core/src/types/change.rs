@@ -4,8 +4,10 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::row::{Row, counter_base, head_rank};
-use super::{DEDUP_RETENTION, Document, Head, Kind, MAX_ENTRIES, TypeError, Update, runs};
+use super::row::{Row, counter_base};
+use super::{
+    DEDUP_RETENTION, Document, Head, Kind, MAX_ENTRIES, TypeError, Update, head_rank, runs,
+};
 use crate::object::context::Context;
 use crate::object::entry::{put_slot, read_slot};
 use crate::object::fields::{Reader, put_bytes, put_number};
@@ -24,6 +26,10 @@ const MAX_EDITS: usize = 8 * MAX_ENTRIES;
 /// An upper bound on the encoded size of a client's counter entry.
 const CLIENT_ENTRY_BYTES: usize = 128;
 
+const CLEAR_TAG: u8 = 0;
+const WRITE_TAG: u8 = 1;
+const RAISE_RANK_TAG: u8 = 2;
+
 /// A write to one row of a typed object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Change {
@@ -36,8 +42,7 @@ pub struct Change {
     pub expires_at: Option<WallTime>,
     /// Whether counters must be integers.
     pub integer_only: bool,
-    /// Set for the head of a collection if the update only increments members that may exist. Their runs keep
-    /// their old `since`, so a concurrent put removes them, and the head must not outrank that put.
+    /// Whether a write of a collection's head keeps its rank, until [`Edit::RaiseRank`] follows the members.
     pub keeps_rank: bool,
     pub edits: Vec<Edit>,
 }
@@ -58,12 +63,16 @@ pub enum Edit {
     Clear(Slot),
     /// Writes a cell. For a node's counter step, `total` is the amount to add.
     Write(Slot, Cell),
+    /// Raises the rank of a collection's head, unless the head was removed meanwhile. Needs the current data format.
+    RaiseRank(Container, Stamp),
 }
 
 impl Edit {
-    const fn slot(&self) -> &Slot {
-        let (Self::Clear(slot) | Self::Write(slot, _)) = self;
-        slot
+    fn slot(&self) -> &Slot {
+        match self {
+            Self::Clear(slot) | Self::Write(slot, _) => slot,
+            Self::RaiseRank(..) => &None,
+        }
     }
 }
 
@@ -81,6 +90,11 @@ impl Change {
     /// Deletes the version of the object that a quorum read returned.
     pub fn delete(seen: Seen) -> Self {
         Self { seen: Some(seen), edits: vec![Edit::Clear(None)], ..Self::default() }
+    }
+
+    /// Whether the change may replace a head's value, and so must first remove an expired one.
+    fn updates_head(&self) -> bool {
+        self.head_stamps.is_none() && !matches!(self.edits[..], [Edit::RaiseRank(..)])
     }
 
     fn is_expiry_only(&self) -> bool {
@@ -115,7 +129,7 @@ impl Change {
         wall: WallTime,
         undisputed: WallTime,
     ) -> bool {
-        if wall == undisputed || self.head_stamps.is_some() {
+        if wall == undisputed || !self.updates_head() {
             return false;
         }
         let head = Head::from_state(state);
@@ -223,9 +237,10 @@ impl Change {
             .map_or(Stamp::default(), |(_, since)| since_stamps.fold(since, Stamp::max));
         let created_at = runs::created_at(state);
         let mut editor = Editor { change: self, state, minter, upto, since, created_at };
-        match self.head_stamps {
-            Some((floor, _)) => editor.prepare_member(floor),
-            None => editor.prepare_head()?,
+        if let Some((floor, _)) = self.head_stamps {
+            editor.prepare_member(floor);
+        } else if self.updates_head() {
+            editor.prepare_head()?;
         }
         for edit in &self.edits {
             let result = match edit {
@@ -234,6 +249,10 @@ impl Change {
                     Ok(())
                 }
                 Edit::Write(slot, cell) => editor.write(slot, cell.clone()),
+                Edit::RaiseRank(container, rank) => {
+                    editor.raise_rank(*container, *rank);
+                    Ok(())
+                }
             };
             // Without a quorum read, the error may only mean that this replica is stale.
             result.map_err(|error| if self.seen.is_none() { TypeError::Unsure } else { error })?;
@@ -291,9 +310,17 @@ impl Change {
         put_number(&mut out, self.edits.len() as u64);
         for edit in &self.edits {
             put_slot(&mut out, edit.slot().as_ref());
-            out.put_u8(u8::from(matches!(edit, Edit::Write(..))));
-            if let Edit::Write(_, cell) = edit {
-                cell.encode(&mut out);
+            match edit {
+                Edit::Clear(_) => out.put_u8(CLEAR_TAG),
+                Edit::Write(_, cell) => {
+                    out.put_u8(WRITE_TAG);
+                    cell.encode(&mut out);
+                }
+                Edit::RaiseRank(container, rank) => {
+                    out.put_u8(RAISE_RANK_TAG);
+                    Cell::Head(*container).encode(&mut out);
+                    out.put_u64(rank.to_bits());
+                }
             }
         }
         out.freeze()
@@ -320,14 +347,17 @@ impl Change {
         change.integer_only = reader.flag()?;
         for _ in 0..reader.count(2)? {
             let slot = read_slot(&mut reader)?;
-            let cell = reader.flag()?.then(|| Cell::decode(&mut reader)).transpose()?;
-            change.edits.push(match cell {
-                Some(cell) => Edit::Write(slot, cell),
-                None => Edit::Clear(slot),
+            change.edits.push(match reader.byte()? {
+                CLEAR_TAG => Edit::Clear(slot),
+                WRITE_TAG => Edit::Write(slot, Cell::decode(&mut reader)?),
+                RAISE_RANK_TAG if let Cell::Head(container) = Cell::decode(&mut reader)? => {
+                    Edit::RaiseRank(container, Stamp::from_bits(reader.fixed_u64()?))
+                }
+                _ => return Err(DecodeError::NotCanonical("an edit is of an unknown kind")),
             });
         }
         reader.end()?;
-        if matches!(change.edits[..], [Edit::Write(_, Cell::Head(_))]) {
+        if matches!(change.edits[..], [.., Edit::Write(_, Cell::Head(_))]) {
             change.keeps_rank = std::mem::take(&mut change.integer_only);
         }
         Ok(change)
@@ -559,8 +589,8 @@ impl Editor<'_, '_> {
                 let previous = self.state.take_entries(|entry| {
                     is_in_slot(entry) && kind_of(&entry.cell) == Some(requested)
                 });
-                if self.change.keeps_rank && current.is_some() {
-                    since = previous.iter().map(head_rank).max().unwrap_or(since);
+                if self.change.keeps_rank {
+                    since = previous.iter().map(head_rank::of).fold(head_rank::LOWEST, Stamp::max);
                 }
                 match (cell, current) {
                     (Cell::Min(new), Some(Document::Min(old))) => Cell::Min(new.min(old)),
@@ -574,6 +604,14 @@ impl Editor<'_, '_> {
         };
         self.add(dot, since, slot.clone(), cell);
         Ok(())
+    }
+
+    fn raise_rank(&mut self, container: Container, rank: Stamp) {
+        let previous = self.state.take_entries(|entry| entry.cell == Cell::Head(container));
+        if let Some(old_rank) = previous.iter().map(head_rank::of).max() {
+            let dot = (self.minter.next_dot)();
+            self.add(dot, rank.max(old_rank), None, Cell::Head(container));
+        }
     }
 
     fn add(&mut self, dot: Dot, since: Stamp, slot: Slot, cell: Cell) {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::Document;
+use super::{Document, head_rank};
 use crate::object::{
     Amount, Cell, ConflictRule, Container, Content, CounterStep, Entry, ObjectState, Sibling,
     Sketch, Writer,
@@ -18,6 +18,8 @@ pub(super) struct Row<'a> {
     floor: Option<Stamp>,
     /// With last-write-wins, the stamp of the plain value. It outranks a head with a lower [`head_rank`].
     put_stamp: Option<Stamp>,
+    /// With last-write-wins, the stamp of the plain value or tombstone.
+    overwritten_up_to: Stamp,
     /// The last step of each run that a delete has seen.
     cleared: BTreeMap<u64, CounterStep>,
 }
@@ -43,7 +45,8 @@ impl<'a> Row<'a> {
         }
         let is_put = state.siblings().iter().any(|sibling| sibling.content != Content::Tombstone);
         let put_stamp = state.overwritten_up_to().filter(|_| is_put);
-        Self { entries: state.entries(), floor, put_stamp, cleared }
+        let overwritten_up_to = state.overwritten_up_to().unwrap_or_default();
+        Self { entries: state.entries(), floor, put_stamp, overwritten_up_to, cleared }
     }
 
     /// The newest stamp that a delete of this slot has seen.
@@ -68,7 +71,7 @@ impl<'a> Row<'a> {
             && self.floor.is_none_or(|floor| entry.since > floor)
             && match &entry.cell {
                 Cell::Count(step) => !is_cleared(step),
-                Cell::Head(_) => Some(head_rank(entry)) > self.put_stamp,
+                Cell::Head(_) => Some(head_rank::of(entry)) > self.put_stamp,
                 _ => true,
             }
     }
@@ -96,7 +99,9 @@ impl<'a> Row<'a> {
         for entry in self.live_entries() {
             slots.entry(entry.slot.as_ref()).or_default().push(entry);
         }
-        let top_level = slots.remove(&None).and_then(|entries| self.merge_slot(&entries, base));
+        let top_level = slots
+            .remove(&None)
+            .and_then(|entries| self.merge_slot(&self.without_unconfirmed(entries), base));
         let (mut members, mut fields) = (BTreeSet::new(), BTreeMap::new());
         for (name, entries) in slots {
             let name = name.cloned().unwrap_or_default();
@@ -111,6 +116,20 @@ impl<'a> Row<'a> {
             .into_iter()
             .chain(nested.into_iter().filter(|value| !value.is_empty()))
             .max_by_key(Document::kind)
+    }
+
+    /// Omits unconfirmed heads, unless there is nothing else.
+    fn without_unconfirmed(&self, mut entries: Vec<&'a Entry>) -> Vec<&'a Entry> {
+        let floor = self.head_floor();
+        if !entries.iter().all(|entry| head_rank::is_unconfirmed(entry, floor)) {
+            entries.retain(|entry| !head_rank::is_unconfirmed(entry, floor));
+        }
+        entries
+    }
+
+    /// See [`Head::floor`].
+    fn head_floor(&self) -> Stamp {
+        self.overwritten_up_to.max(self.cleared_upto(None))
     }
 
     /// The value of one slot.
@@ -156,12 +175,6 @@ impl<'a> Row<'a> {
         };
         base.map(|base| Document::Counter(base + sum)).or(value)
     }
-}
-
-/// The stamp with which a collection's head competes against a plain value under last-write-wins: that of the last
-/// update other than an increment (see [`super::Change::keeps_rank`]).
-pub(super) fn head_rank(entry: &Entry) -> Stamp {
-    if entry.since == Stamp::default() { entry.stamp } else { entry.since }
 }
 
 fn keep_last(runs: &mut BTreeMap<u64, CounterStep>, step: CounterStep) {
@@ -221,9 +234,11 @@ pub struct Head {
 
 impl Head {
     pub fn from_state(state: &ObjectState) -> Self {
-        let plain_floor = state.overwritten_up_to().unwrap_or_default();
         if state.entries().is_empty() {
-            return Self { floor: plain_floor, ..Self::default() };
+            return Self {
+                floor: state.overwritten_up_to().unwrap_or_default(),
+                ..Self::default()
+            };
         }
         let (row, base) = (Row::new(state, None), counter_base(state));
         let value = row.value(base.map(|(_, number)| number));
@@ -234,7 +249,7 @@ impl Head {
             }
             _ => None,
         };
-        Self { value, expires_at, floor: plain_floor.max(row.cleared_upto(None)) }
+        Self { value, expires_at, floor: row.head_floor() }
     }
 
     /// Whether the row has a typed or plain value, even an expired one. Increments cancelled by a delete

@@ -83,8 +83,7 @@ pub(crate) fn check_overwrite(
 ) -> Result<(), TypeError> {
     // The runs of an older context have ended, and its writes may have been collected everywhere.
     let is_recent = context.is_typed && context.stamp.wall().after(DEDUP_RETENTION) > wall;
-    let is_collection = || state.entries().iter().any(|entry| matches!(entry.cell, Cell::Head(_)));
-    if is_recent && !state.vector().includes(&context.vector) && !is_collection() {
+    if is_recent && !state.vector().includes(&context.vector) && !state.has_collection_head() {
         return Err(TypeError::Unsure);
     }
     Ok(())

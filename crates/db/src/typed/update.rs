@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! a counter:     get the head -> put the head
-//! some members:  get the head and those members -> put the head -> put those members
+//! some members:  get the head and those members -> put the head -> put those members [-> raise the head's rank]
 //! ```
 //!
 //! The put carries the state that was read, so the minting replica learns of any type, expiry or delete that
@@ -17,7 +17,8 @@ use stator_core::protocol::request::{
 };
 use stator_core::time::{Stamp, WallTime};
 use stator_core::types::{
-    Change, Document, Edit, Head, Seen, TypeError, Update, check_tallies, member_value,
+    Change, Document, Edit, Head, Seen, TypeError, Update, check_tallies, member_rank,
+    member_value, needs_raise,
 };
 
 use super::{BATCH_SIZE, MAX_ATTEMPTS, ROW_STEPS, TypedObject, read_rows};
@@ -141,23 +142,17 @@ impl<'a> Updater<'a> {
         }
         let mut outcome = UpdateOutcome { before, after: None, ack: None };
         let mut head_stamps = (object.head.floor, Stamp::default());
+        let (mut unranked_head, mut has_changed) = (None, is_replace);
         if adds_data {
-            let mut change = self.head_change(&object);
-            // Clear only a live value. The minting replica removes an expired one itself, and keeps its
-            // siblings.
-            let old = object.head.live(self.db.now());
-            if is_replace || old.is_some_and(|old| old.kind() != update.kind()) {
-                change.edits.push(Edit::Clear(None));
-            } else {
-                let existing = outcome.before.as_ref().map_or(0, Document::len);
-                change.keeps_rank = only_increments(update)
-                    && (rows.is_empty() || existing == names.len())
-                    && self.db.node.view().all_upgraded;
-            }
-            change.edits.push(Edit::Write(None, Cell::Head(container)));
+            let change = self.collection_head_change(&object, container);
+            let keeps_rank = change.keeps_rank;
             let ack = put(self.db, self.key.clone(), change).await?;
             let state = written_row(&ack);
-            head_stamps = (Head::from_state(&state).floor, state.newest_stamp());
+            let head = Head::from_state(&state);
+            head_stamps = (head.floor, state.newest_stamp());
+            // A new collection's expiry also applies to the members of later updates.
+            has_changed |= self.expires_at.is_some() && head.expires_at == self.expires_at;
+            unranked_head = keeps_rank.then_some(state);
             outcome.ack = Some(ack);
         } else if outcome.before.is_none() {
             return Ok(outcome);
@@ -174,14 +169,23 @@ impl<'a> Updater<'a> {
                 },
             )
         };
-        let mut after = Document::empty(container);
+        let (mut after, mut rank) = (Document::empty(container), Stamp::default());
         let on_ack = |name: &Bytes, reply: PutResponse| {
-            if let Some(value) = member_value(&written_row(&reply), head_stamps.0) {
+            let row = written_row(&reply);
+            if let Some(value) = member_value(&row, head_stamps.0) {
                 after.insert(name.clone(), value);
+                rank = rank.max(member_rank(&row));
             }
             outcome.ack.get_or_insert(reply);
         };
-        self.put_members(container, (0..names.len()).map(change_at), is_replace, on_ack).await?;
+        self.put_members(container, (0..names.len()).map(change_at), has_changed, on_ack).await?;
+        if let Some(state) = unranked_head.filter(|head| needs_raise(head, container, rank)) {
+            let seen = Some(Seen { state, ..object.reply.seen() });
+            let edits = vec![Edit::RaiseRank(container, rank)];
+            let change = Change { seen, edits, ..Change::default() };
+            let reply = put(self.db, self.key.clone(), change.clone()).await;
+            self.retry_if_refused(self.key, &change, reply).await.map_err(Error::after_write)?;
+        }
         if after.is_empty()
             && object.head.expires_at.is_some()
             && object.is_empty_collection().await == Ok(true)
@@ -218,6 +222,20 @@ impl<'a> Updater<'a> {
         Change { seen: Some(object.reply.seen()), expires_at: self.expires_at, ..Change::default() }
     }
 
+    /// The change to the head that precedes an insertion.
+    fn collection_head_change(&self, object: &TypedObject<'_>, container: Container) -> Change {
+        let mut change = self.head_change(object);
+        let is_replace = matches!(self.update, Update::Set(_));
+        // Clear only a live value. The minting replica removes an expired one itself, and keeps its siblings.
+        let old = object.head.live(self.db.now());
+        if is_replace || old.is_some_and(|old| old.kind() != self.update.kind()) {
+            change.edits.push(Edit::Clear(None));
+        }
+        change.keeps_rank = !is_replace && self.db.node.view().all_upgraded;
+        change.edits.push(Edit::Write(None, Cell::Head(container)));
+        change
+    }
+
     /// Writes the member rows and passes each acknowledgement to `on_ack`. A failure counts as refused only
     /// if nothing visible has changed. `has_changed` says whether an earlier step changed something.
     async fn put_members(
@@ -239,13 +257,8 @@ impl<'a> Updater<'a> {
             let puts =
                 batch.iter().map(|(_, key, change)| put(self.db, key.clone(), change.clone()));
             let mut failure = None;
-            for ((name, key, change), mut reply) in batch.iter().zip(join_all(puts).await) {
-                if let Err(Error::Request(RequestError::LaterRound(_) | RequestError::Overloaded)) =
-                    reply
-                {
-                    reply = self.retry_put(key, change).await;
-                }
-                match reply {
+            for ((name, key, change), reply) in batch.iter().zip(join_all(puts).await) {
+                match self.retry_if_refused(key, change, reply).await {
                     Ok(reply) => {
                         has_changed = true;
                         on_ack(name, reply);
@@ -262,8 +275,17 @@ impl<'a> Updater<'a> {
         }
     }
 
-    /// Rereads a row and retries its write.
-    async fn retry_put(&self, key: &ObjectKey, change: &Change) -> Result<PutResponse, Error> {
+    /// Rereads a row and repeats its write once, if `reply` is a refusal that may pass.
+    async fn retry_if_refused(
+        &self,
+        key: &ObjectKey,
+        change: &Change,
+        reply: Result<PutResponse, Error>,
+    ) -> Result<PutResponse, Error> {
+        let Err(Error::Request(RequestError::LaterRound(_) | RequestError::Overloaded)) = reply
+        else {
+            return reply;
+        };
         // Keep the original generation, since the change is based on the head that was read earlier.
         let generation = change.seen.as_ref().and_then(|seen| seen.generation);
         let seen = Some(Seen { generation, ..self.db.get_row(key.clone()).await?.seen() });
@@ -289,16 +311,6 @@ fn is_add_only(update: &Update) -> bool {
         | Update::Min(_)
         | Update::Max(_)
         | Update::Observe(_) => true,
-    }
-}
-
-/// Whether an update adds nothing but increments to a collection.
-fn only_increments(update: &Update) -> bool {
-    match update {
-        Update::Fields(fields) | Update::Scores(fields) => {
-            fields.values().flatten().all(only_increments)
-        }
-        update => matches!(update, Update::Add { .. } | Update::Tally(_)),
     }
 }
 

@@ -90,7 +90,6 @@ fn update_until_failure(
 
 /// The put removes the older members, so the later update's head alone would hide it behind an empty collection.
 #[test]
-#[ignore = "fails until a head's rank follows its members"]
 fn failed_insertion_does_not_hide_concurrent_put() {
     // The earlier updates of the key, the update that fails, and the value if it succeeds.
     let cases = [
@@ -100,10 +99,10 @@ fn failed_insertion_does_not_hide_concurrent_put() {
         (vec![member("old", true), member("old", false)], field("new"), r#"{"field":"new"}"#),
     ];
     let with_puts = |case| (1..=3).map(move |puts| (case, puts));
-    let runs: Vec<_> = cases.iter().flat_map(with_puts).collect();
     let key_of = |index: usize| key("redis.0", format!("key{index}"));
-    // The update has a read quorum on the majority's side, and is blind on the other.
-    for (put_node, update_node) in [(2, 0), (0, 2)] {
+    // The update has a read quorum on the majority's side. On the other it is blind, and can't change the type.
+    for (put_node, update_node, cases) in [(2, 0, &cases[..]), (0, 2, &cases[..3])] {
+        let runs: Vec<_> = cases.iter().flat_map(with_puts).collect();
         run_drill(3, 1, |drill| {
             for (index, ((earlier, ..), _)) in runs.iter().enumerate() {
                 for update in earlier {
@@ -139,7 +138,6 @@ fn failed_insertion_does_not_hide_concurrent_put() {
 
 /// A map normally wins over a set or a counter, but not if it has no member.
 #[test]
-#[ignore = "fails until a head's rank follows its members"]
 fn failed_insertion_does_not_hide_concurrent_type() {
     let emptied = vec![field("old"), Update::Fields([("field".into(), None)].into())];
     let others = [(add(1), "1"), (member("new", true), r#"["new"]"#)];

@@ -169,6 +169,28 @@ fn put_wins_over_concurrent_increment_of_field() {
     }
 }
 
+/// The put removes the first attempt, and so cancels the later repeat.
+#[test]
+fn put_wins_over_concurrent_repeat_of_tally() {
+    run_drill(3, 1, |drill| {
+        let key = key("redis.0", "post");
+        drill.split(&[2], 40);
+        drill.wait(15);
+        let first = in_field(tally(drill, 1, 50));
+        let (name, update) = (key.clone(), first.clone());
+        let quorum = QuorumOptions { w: Some(Level::Count(1)), ..QuorumOptions::default() };
+        let attempt = async move |db: Db<'_>| {
+            db.with_quorum(quorum).update(&name, &update, Expiry::Never).await
+        };
+        drill.call(2, attempt).expect("incremented");
+        assert!(overwrite(drill, 2, &key, None, true));
+        drill.wait(5);
+        drill.update(0, &key, first, Expiry::Never);
+        drill.wait(90);
+        assert_eq!(drill.get(1, &key).as_deref(), Ok("0"));
+    });
+}
+
 /// A restore or a copy sets the sum, and the writer's next total includes it again.
 #[test]
 fn tally_does_not_count_twice_in_restored_counter() {

@@ -1,0 +1,126 @@
+//! The rank with which a collection's head competes against a concurrent plain value or another type (safety rule 24).
+//!
+//! An insertion writes the head before its members, and may fail in between. An empty collection would then hide an
+//! acknowledged write. So the head keeps its old rank, and is raised only to the `since` of a member that was written.
+
+use std::time::Duration;
+
+use super::Head;
+use super::row::Row;
+use crate::object::{Cell, ConflictRule, Container, Entry, ObjectState, Writer};
+use crate::time::Stamp;
+
+/// The rank of a new collection, which loses to every other value.
+pub(super) const LOWEST: Stamp = Stamp::from_bits(1);
+/// With last-write-wins, how far a head's rank may trail its newest member. A busy collection thus needs only one
+/// additional write per second.
+const MAX_LAG: Duration = Duration::from_secs(1);
+
+/// The rank of a head's entry. Older releases and replacements don't set `since`, and rank by their stamp.
+pub(super) fn of(entry: &Entry) -> Stamp {
+    if entry.since == Stamp::default() { entry.stamp } else { entry.since }
+}
+
+/// Whether the entry is a head whose rank no member above the floor has raised. It yields to any other type.
+pub(super) fn is_unconfirmed(entry: &Entry, floor: Stamp) -> bool {
+    matches!(entry.cell, Cell::Head(_))
+        && entry.since != Stamp::default()
+        && entry.since <= floor.max(LOWEST)
+}
+
+/// The highest rank that a member's row justifies: a put with a lower stamp leaves this member in place. A client's
+/// increment justifies none, since it may repeat one that the put has removed.
+pub fn member_rank(state: &ObjectState) -> Stamp {
+    let is_tally =
+        |entry: &Entry| matches!(entry.cell, Cell::Count(step) if step.writer == Writer::Client);
+    let row = Row::new(state, None);
+    let entries = row.live_entries().filter(|entry| !is_tally(entry));
+    entries.map(|entry| entry.since).max().unwrap_or_default()
+}
+
+/// Whether a head must be raised to `rank` before its update is acknowledged.
+pub fn needs_raise(head: &ObjectState, container: Container, rank: Stamp) -> bool {
+    let entries = head.entries().iter().filter(|entry| entry.cell == Cell::Head(container));
+    let Some(entry) = entries.max_by_key(|entry| of(entry)) else { return false };
+    let is_stale =
+        head.rule() == ConflictRule::LastWriteWins && of(entry).wall().after(MAX_LAG) < rank.wall();
+    let floor = Head::from_state(head).floor;
+    is_stale || is_unconfirmed(entry, floor) && rank > floor.max(LOWEST)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::identity::ActorId;
+    use crate::object::context::Context;
+    use crate::object::{Content, Metadata, Sibling, Value};
+    use crate::time::WallTime;
+    use crate::types::{Change, Edit, Minter, Seen};
+    use crate::version::Dot;
+
+    const RULE: ConflictRule = ConflictRule::LastWriteWins;
+
+    fn at(millis: u64) -> Stamp {
+        Stamp::at(WallTime::from_millis(millis))
+    }
+
+    fn apply(head: &mut ObjectState, millis: u64, edit: Edit) {
+        let keeps_rank = matches!(edit, Edit::Write(..));
+        let seen = Some(Seen::default());
+        let change = Change { seen, keeps_rank, edits: vec![edit], ..Change::default() };
+        assert_eq!(Change::decode(change.encode()).as_ref(), Ok(&change));
+        let (stamp, mut counter) = (at(millis), millis);
+        let mut next_dot = || {
+            counter += 1;
+            Dot { actor: ActorId::new(1), counter }
+        };
+        head.begin_typed_write(RULE, next_dot());
+        let minter = Minter { next_dot: &mut next_dot, stamp, wall: stamp.wall() };
+        change.apply(head, minter).expect("the change fits the type");
+    }
+
+    fn new_set(millis: u64) -> ObjectState {
+        let mut head = ObjectState::default();
+        apply(&mut head, millis, Edit::Write(None, Cell::Head(Container::Set)));
+        head
+    }
+
+    fn put(millis: u64) -> ObjectState {
+        let content = Content::Value(Value { bytes: "text".into(), metadata: Metadata::default() });
+        let (dot, mut state) = (Dot { actor: ActorId::new(2), counter: 1 }, ObjectState::default());
+        state.write(RULE, &Context::default(), Sibling { dot, stamp: at(millis), content });
+        state
+    }
+
+    #[test]
+    fn raised_head_wins_only_over_puts_that_spare_its_member() {
+        for (put_at, set_wins) in [(1_000, true), (2_500, false)] {
+            let mut head = new_set(2_000).merge(put(put_at));
+            assert_eq!(Head::from_state(&head).value, None);
+            let mut other_replica = new_set(2_000);
+            for head in [&mut head, &mut other_replica] {
+                apply(head, 3_000, Edit::RaiseRank(Container::Set, at(2_000)));
+                let merged = head.clone().merge(put(put_at));
+                assert_eq!(Head::from_state(&merged).value.is_some(), set_wins);
+            }
+        }
+    }
+
+    #[test]
+    fn raise_does_not_recreate_deleted_head() {
+        let mut head = new_set(1_000);
+        apply(&mut head, 2_000, Edit::Clear(None));
+        apply(&mut head, 3_000, Edit::RaiseRank(Container::Set, at(1_000)));
+        assert!(!head.has_collection_head());
+    }
+
+    #[test]
+    fn busy_collection_is_raised_once_per_second() {
+        let mut head = new_set(1_000);
+        assert!(needs_raise(&head, Container::Set, at(1_000)));
+        apply(&mut head, 1_010, Edit::RaiseRank(Container::Set, at(1_000)));
+        apply(&mut head, 2_000, Edit::Write(None, Cell::Head(Container::Set)));
+        assert!(!needs_raise(&head, Container::Set, at(2_000)));
+        assert!(needs_raise(&head, Container::Set, at(2_001)));
+    }
+}
