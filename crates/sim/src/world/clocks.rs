@@ -42,17 +42,29 @@ impl World {
         }
     }
 
-    /// Advances all clocks to the fastest one. Without membership, clocks are never compared, so after a jump
-    /// replicas would disagree about expired sessions for hours.
+    /// Advances all clocks to the fastest one, unless a majority can outvote the others. Each node would otherwise
+    /// keep its own time, and replicas would disagree about expired sessions for hours.
     pub(super) fn synchronize_clocks(&mut self) {
         if self.sessions.is_some()
-            && !self.is_elastic()
             && self.faults.is_enabled(FaultKind::ClockJump)
+            && !self.has_clock_majority()
         {
             let fastest =
                 self.nodes.iter().map(|node| node.clock_skew_ms).max().expect("there are nodes");
             self.nodes.iter_mut().for_each(|node| node.clock_skew_ms = fastest);
         }
+    }
+
+    /// Whether most members' clocks agree, with a margin for errors of measurement. Without membership, clocks are
+    /// never compared.
+    fn has_clock_majority(&self) -> bool {
+        let skew = |node: usize| self.nodes[node].clock_skew_ms;
+        let mut skews: Vec<i64> = self.live_members().into_iter().map(skew).collect();
+        skews.sort_unstable();
+        let agree = |skews: &[i64]| {
+            Duration::from_millis(skews[0].abs_diff(skews[skews.len() - 1])) <= MAX_CLOCK_SKEW / 2
+        };
+        self.is_elastic() && skews.windows(self.layout.ring.members.len() / 2 + 1).any(agree)
     }
 
     fn can_outvote_clock(&self) -> bool {
