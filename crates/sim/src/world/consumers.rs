@@ -18,6 +18,7 @@ use super::World;
 use crate::event::{DisplayKey, Event, Process};
 use crate::inspect::durable_object;
 use crate::node::{CHANGE_RETENTION, StopState};
+use crate::payload::verify_payload;
 use crate::rng::{Chance, Rng};
 
 /// The start of the consumers' request ids, which are above those of all other clients.
@@ -214,7 +215,10 @@ impl World {
                 let stored = durable_object(&owner.disk, key).filter(|_| is_watched);
                 let stored = stored.as_ref().map(values).unwrap_or_default();
                 let consumed = consumer.copy.get(key).cloned().unwrap_or_default();
-                if consumed != stored {
+                // No delete follows a key that was lost with its only disk.
+                let is_lost = stored.is_empty()
+                    && consumed.iter().all(|content| self.is_destroyed_value(content));
+                if consumed != stored && !is_lost {
                     let (key, consumed, stored) = (DisplayKey(key), consumed.len(), stored.len());
                     self.history.feed.push(format!(
                         "the copy of {key} differs: it has {consumed} values, and the bucket {stored}"
@@ -222,5 +226,11 @@ impl World {
                 }
             }
         }
+    }
+
+    fn is_destroyed_value(&self, content: &Content) -> bool {
+        let Content::Value(value) = content else { return false };
+        let write = verify_payload(value).ok().and_then(|call| self.history.write_of(call));
+        write.is_some_and(|(key, index)| self.history.keys[key].writes[index].destroyed)
     }
 }
