@@ -559,8 +559,9 @@ impl Connection {
             response = self.batch.next() => return Ok(response),
             () = sleep_until(last_activity + MAX_FLUSH_DELAY) => {}
         }
-        self.stream.try_write(&mut self.write_buf)?;
-        // Commands that are still buffered run, as in Redis, and so does the rest of a transaction.
+        // Commands that are still buffered run, as in Redis, and so does the rest of a transaction. A broken
+        // connection fails again at the next write.
+        let _ = self.stream.try_write(&mut self.write_buf);
         let may_stop = self.has_started_all && self.read_buf.is_empty();
         tokio::select! {
             biased;

@@ -123,6 +123,22 @@ async fn last_write_of_pipeline_runs_although_client_leaves() {
     assert_eq!(leaving.read_to_end().await[0], "nil", "the write's turn has come");
 }
 
+/// The first reply makes the client's kernel reset the connection, so that sending the second one fails.
+#[tokio::test]
+async fn slow_pipeline_runs_although_its_replies_fail() {
+    let node = memory_node().gated(|_| true);
+    let api = Api::open(node.clone()).await;
+    let mut leaving = api.connect().await;
+    leaving.send(b"SET a 1\r\nSET a 2\r\nSET a 3\r\nSET a 4\r\nSET a 5\r\n").await;
+    node.gate.wait_for_started(1).await;
+    drop(leaving);
+    for started in 2..=5 {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        node.gate.release(1);
+        node.gate.wait_for_started(started).await;
+    }
+}
+
 #[tokio::test]
 async fn read_ends_when_client_leaves_but_not_when_it_half_closes() {
     let node = memory_node().gated(|_| true);
