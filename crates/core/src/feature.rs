@@ -80,7 +80,7 @@ pub struct DataFormat(pub u8);
 impl DataFormat {
     /// Opens in all releases up to `07872f8f`.
     pub const FIRST: Self = Self(1);
-    /// May contain cancelled ring changes, and conversions that a ring decides.
+    /// May contain cancelled ring changes, conversions that a ring decides, and the ranks of collections.
     pub const CURRENT: Self = Self(2);
 }
 

@@ -277,10 +277,10 @@ pub enum AdminError {
     )]
     ResizingUnsupported { names: Vec<String> },
     #[error(
-        "{} a version that can't read a ring after a cancelled change: upgrade all nodes first",
+        "{} a version that would misread this cluster's data: upgrade all nodes first",
         nodes_run(names)
     )]
-    CancellationUnsupported { names: Vec<String> },
+    FormatUnsupported { names: Vec<String> },
     #[error("database {database} has keys, as {} found, so nothing was changed: move them away, or delete them with `stator bucket drop redis.{database}`", names.join(", "))]
     NotEmpty { database: u8, names: Vec<String> },
     /// These members are down, or can't confirm yet that the database is empty.

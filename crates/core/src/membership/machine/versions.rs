@@ -97,9 +97,10 @@ impl Membership {
         })?;
         check(Feature::Resizing, has_resized, |names| AdminError::ResizingUnsupported { names })?;
         check(Feature::Types, facts.uses_types, |names| AdminError::TypesUnsupported { names })?;
-        check(Feature::CurrentFormat, has_cancelled, |names| AdminError::CancellationUnsupported {
-            names,
-        })
+        // Older releases ignore the ranks of collections, and would hide or delete the values that won over them.
+        let may_have_ranks = facts.uses_types && self.disk.format >= DataFormat::CURRENT;
+        let needs_format = has_cancelled || may_have_ranks;
+        check(Feature::CurrentFormat, needs_format, |names| AdminError::FormatUnsupported { names })
     }
 
     pub(super) fn names_of(&self, nodes: impl Iterator<Item = NodeId>) -> Vec<String> {

@@ -183,7 +183,7 @@ fn admin_kind(error: &AdminError) -> Kind {
         | AdminError::TypesUnsupported { .. }
         | AdminError::LifecyclesUnsupported { .. }
         | AdminError::ResizingUnsupported { .. }
-        | AdminError::CancellationUnsupported { .. }
+        | AdminError::FormatUnsupported { .. }
         | AdminError::OldFormat { .. }
         | AdminError::HaltUnsupported { .. }
         | AdminError::VersionUnknown { .. } => kind::OLD_NODES,

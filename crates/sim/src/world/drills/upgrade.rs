@@ -2,8 +2,10 @@
 
 use stator_core::feature::DataFormat;
 use stator_core::membership::admin::{AdminRequest, AdminResponse};
+use stator_core::ring::StagedChange;
+use stator_db::Expiry;
 
-use super::{Drill, run_drill_on};
+use super::{Drill, add, key, run_drill, run_drill_on};
 use crate::release::Release;
 
 fn install(drill: &mut Drill, node: usize, release: Release) {
@@ -37,5 +39,20 @@ fn format_rises_only_after_last_upgrade() {
         drill.world.send_admin_request(1, AdminRequest::MakeStrong(2));
         drill.wait(10);
         assert_eq!(drill.world.admin_log.last_response, Some(AdminResponse::MadeStrong));
+    });
+}
+
+/// It would ignore the ranks of collections.
+#[test]
+fn old_release_cannot_join_upgraded_cluster_with_types() {
+    run_drill(3, 8, |drill| {
+        drill.world.send_admin_request(0, AdminRequest::EnableTypes);
+        drill.update(0, &key("default", "count"), add(1), Expiry::Never);
+        for (release, members) in [(Release::Third, 3), (Release::Current, 4)] {
+            install(drill, 3, release);
+            drill.commit(0, None, StagedChange::Rebalance(drill.world.layout.ring.version));
+            drill.wait(30);
+            assert_eq!(drill.world.live_members().len(), members);
+        }
     });
 }
