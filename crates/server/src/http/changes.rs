@@ -296,8 +296,8 @@ async fn read_current(
     if !by_member {
         return Current::read(api, key, &reply, options).await;
     }
-    let current = Current::without_members(key, &reply);
-    Ok(if api.db(options).is_empty_collection(key, reply).await? { None } else { current })
+    let is_empty = api.db(options).is_empty_collection(key, reply.clone()).await?;
+    Ok(Current::without_members(key, &reply, is_empty))
 }
 
 fn parse_position(text: &str, cluster: ClusterId, watched: &FeedSpec) -> Result<Position, Problem> {

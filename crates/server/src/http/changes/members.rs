@@ -35,7 +35,7 @@ enum Remaining {
 
 /// The collection's type, or `None` if `head` is no longer a collection.
 pub(super) fn kind_of(key: &ObjectKey, head: &GetResponse) -> Option<Kind> {
-    Current::without_members(key, head)?.paged
+    Current::without_members(key, head, false)?.paged
 }
 
 impl PendingMembers {

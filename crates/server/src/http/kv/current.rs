@@ -59,18 +59,22 @@ impl Current {
         };
         match read_full.await {
             Err(Error::OverBudget | Error::Request(RequestError::Type(_))) => {
-                Ok(Self::without_members(key, reply))
+                Ok(Self::without_members(key, reply, false))
             }
             result => Ok(Self::from_reply(key, &result?, false)),
         }
     }
 
-    /// Like [`Self::read`], but doesn't read the members of a set or map.
-    pub(in crate::http) fn without_members(key: &ObjectKey, reply: &GetResponse) -> Option<Self> {
+    /// Like [`Self::read`], but doesn't read the members of a set or map. An empty one is omitted.
+    pub(in crate::http) fn without_members(
+        key: &ObjectKey,
+        reply: &GetResponse,
+        is_empty: bool,
+    ) -> Option<Self> {
         let is_head = !reply.state.entries().is_empty();
         Self::from_reply(
             key,
-            &GetResponse { state: outline(reply.state.clone(), false), ..reply.clone() },
+            &GetResponse { state: outline(reply.state.clone(), is_empty), ..reply.clone() },
             is_head,
         )
     }
