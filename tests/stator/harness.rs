@@ -22,7 +22,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 pub(crate) use cluster::{Cluster, version_to_commit};
-pub(crate) use http::{Request, Response, encode};
+pub(crate) use http::{Request, Response, encode, json_lines};
 pub(crate) use node::{Node, REQUEST_TIMEOUT};
 pub(crate) use process::{BINARY, free_ports, in_shell, stator};
 pub(crate) use redis::Redis;

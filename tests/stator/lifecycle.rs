@@ -4,21 +4,12 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use rustix::process::{Pid, Signal, kill_process};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::harness::{
-    Cluster, Node, Redis, Request, Response, assert_success, json, run, stderr, wait_until,
+    Cluster, Node, Redis, Request, Response, assert_success, json, json_lines, run, stderr,
+    wait_until,
 };
-
-fn json_lines(response: &Response) -> Vec<Value> {
-    let text = String::from_utf8_lossy(&response.body);
-    assert_eq!(response.status, 200, "{text}");
-    // Skip the HTTP chunk-size lines.
-    text.lines()
-        .filter(|line| line.starts_with('{'))
-        .map(|line| serde_json::from_str(line).expect("a line of JSON"))
-        .collect()
-}
 
 fn put(node: &Node, name: &str, value: &str) -> Response {
     let response = node.send(&Request::put(format!("/v1/kv/{name}"), value));

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use stator_client::types::{Document, Update};
 
-use crate::harness::{Cluster, Node, Redis, Request, Response, assert_success, wait_until};
+use crate::harness::{
+    Cluster, Node, Redis, Request, Response, assert_success, json_lines, wait_until,
+};
 use crate::native::{client, runtime};
 
 fn post(node: &Node, key: &str, update: &Value) -> Response {
@@ -284,4 +286,28 @@ fn emptied_set_cannot_be_renewed() {
     };
     assert_eq!([post("", r#"{"insert":["a"]}"#), post("?renew=never", "")], [200, 204]);
     assert_eq!([post("", r#"{"remove":["a"]}"#), post("?renew=3", "")], [200, 404]);
+}
+
+#[test]
+fn plain_sibling_of_collection_is_neither_hidden_nor_in_the_way() {
+    let (_dir, node) = Node::standalone(&[]);
+    for key in ["emptied", "replaced"] {
+        post(&node, &format!("mixed/{key}"), &json!({"insert": ["old"]}));
+    }
+    post(&node, "mixed/emptied", &json!({"remove": ["old"]}));
+    let read = node.send(&Request::get("/v1/kv/mixed/replaced"));
+    for key in ["emptied", "replaced"] {
+        assert_eq!(node.send(&Request::put(format!("/v1/kv/mixed/{key}"), "text")).status, 204);
+    }
+    let feed = node.send(&Request::get("/v1/changes/mixed?follow=false&members=true"));
+    let changes = json_lines(&feed);
+    let last = changes.iter().rfind(|change| change["key"] == "emptied").expect("an event");
+    assert_eq!(last["values"][0]["value"], "dGV4dA==", "{last}");
+
+    let replace = Request::put("/v1/kv/mixed/replaced", r#"["new"]"#)
+        .header("Content-Type", "application/vnd.stator+json")
+        .context(&read);
+    assert!(node.send(&replace).status < 300);
+    let siblings = node.send(&Request::get("/v1/kv/mixed/replaced"));
+    assert_eq!(siblings.status, 300, "the new set is a sibling of the text");
 }

@@ -41,10 +41,7 @@ impl Db<'_> {
         update: &Update,
         expiry: Expiry,
     ) -> Result<UpdateOutcome, Error> {
-        self.enable_types().await?;
-        self.budget.reserve(update_bytes(update)).await?;
-        update.check(self.now())?;
-        self.check_size(max_element_bytes(update))?;
+        self.prepare_update(update).await?;
         let expires_at = self.expires_at(key.bucket(), expiry);
         if !key.bucket().is_strong() {
             return typed::update(self, key, update, expires_at).await;
@@ -207,6 +204,14 @@ impl Db<'_> {
         head: GetResponse,
     ) -> Result<bool, Error> {
         TypedObject::new(self, key, head).is_empty_collection().await
+    }
+
+    /// Validates an update and reserves its memory, before anything is written.
+    pub(crate) async fn prepare_update(&self, update: &Update) -> Result<(), Error> {
+        self.enable_types().await?;
+        self.budget.reserve(update_bytes(update)).await?;
+        update.check(self.now())?;
+        self.check_size(max_element_bytes(update))
     }
 
     /// Reserves memory for the result, then parses JSON with [`json::read`] or [`json::read_update`].

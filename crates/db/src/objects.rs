@@ -234,16 +234,17 @@ impl Db<'_> {
         }
         let (document, expiry) =
             (self.parse_document(&value).await?, value.metadata.expires_at.into());
-        if context.is_none() || document.kind().container().is_none() {
+        let Some(container) = document.kind().container().filter(|_| context.is_some()) else {
             let outcome = self.update(&key, &Update::Set(document), expiry).await?;
             return outcome.ack.ok_or(Error::UnexpectedResponse);
-        }
+        };
         // Keep the members that the context doesn't cover.
         let update = Update::with_members_of(document);
-        update.check(self.now())?;
-        self.enable_types().await?;
+        self.prepare_update(&update).await?;
         let delete_reply = self.delete(key.clone(), context).await?;
-        let outcome = self.update(&key, &update, expiry).await.map_err(Error::after_write)?;
+        let expires_at = self.expires_at(key.bucket(), expiry);
+        let inserted = typed::insert_as_sibling(self, &key, container, &update, expires_at).await;
+        let outcome = inserted.map_err(Error::after_write)?;
         Ok(outcome.ack.unwrap_or(delete_reply))
     }
 

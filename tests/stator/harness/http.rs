@@ -129,3 +129,14 @@ pub(crate) fn encode(bytes: &[u8]) -> String {
     }
     text
 }
+
+/// The lines of a successful streamed response.
+pub(crate) fn json_lines(response: &Response) -> Vec<serde_json::Value> {
+    let text = String::from_utf8_lossy(&response.body);
+    assert_eq!(response.status, 200, "{text}");
+    // Skip the HTTP chunk-size lines.
+    text.lines()
+        .filter(|line| line.starts_with('{'))
+        .map(|line| serde_json::from_str(line).expect("a line of JSON"))
+        .collect()
+}

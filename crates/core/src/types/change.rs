@@ -1,18 +1,18 @@
 //! Applies a write to one row at the minting replica, replacing existing entries with new ones that each get
 //! their own dot.
 
+mod editor;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::row::{Row, counter_base};
-use super::{
-    DEDUP_RETENTION, Document, Head, Kind, MAX_ENTRIES, TypeError, Update, head_rank, runs,
-};
+use self::editor::Editor;
+use super::{DEDUP_RETENTION, Document, Head, MAX_ENTRIES, TypeError, Update, runs};
 use crate::object::context::Context;
 use crate::object::entry::{put_slot, read_slot};
 use crate::object::fields::{Reader, put_bytes, put_number};
 use crate::object::{
-    Amount, Cell, ConflictRule, Container, Content, CounterStep, DecodeError, Entry, Generation,
+    Amount, Cell, ConflictRule, Container, CounterStep, DecodeError, Entry, Generation,
     ObjectState, Sibling, Slot, Writer,
 };
 use crate::time::{Stamp, WallTime};
@@ -28,7 +28,7 @@ const CLIENT_ENTRY_BYTES: usize = 128;
 
 const CLEAR_TAG: u8 = 0;
 const WRITE_TAG: u8 = 1;
-const RAISE_RANK_TAG: u8 = 2;
+const CONFIRM_HEAD_TAG: u8 = 2;
 
 /// A write to one row of a typed object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,7 +42,8 @@ pub struct Change {
     pub expires_at: Option<WallTime>,
     /// Whether counters must be integers.
     pub integer_only: bool,
-    /// Whether a write of a collection's head keeps its rank, until [`Edit::RaiseRank`] follows the members.
+    /// Set for a write of a collection's head that [`Edit::ConfirmHead`] will follow. It keeps the head's rank, and may
+    /// stand beside other values that its read has seen.
     pub keeps_rank: bool,
     pub edits: Vec<Edit>,
 }
@@ -63,15 +64,15 @@ pub enum Edit {
     Clear(Slot),
     /// Writes a cell. For a node's counter step, `total` is the amount to add.
     Write(Slot, Cell),
-    /// Raises the rank of a collection's head, unless the head was removed meanwhile. Needs the current data format.
-    RaiseRank(Container, Stamp),
+    /// Confirms a collection's head with this rank, unless it was removed meanwhile. Needs the current data format.
+    ConfirmHead(Container, Stamp),
 }
 
 impl Edit {
     fn slot(&self) -> &Slot {
         match self {
             Self::Clear(slot) | Self::Write(slot, _) => slot,
-            Self::RaiseRank(..) => &None,
+            Self::ConfirmHead(..) => &None,
         }
     }
 }
@@ -94,7 +95,7 @@ impl Change {
 
     /// Whether the change may replace a head's value, and so must first remove an expired one.
     fn updates_head(&self) -> bool {
-        self.head_stamps.is_none() && !matches!(self.edits[..], [Edit::RaiseRank(..)])
+        self.head_stamps.is_none() && !matches!(self.edits[..], [Edit::ConfirmHead(..)])
     }
 
     fn is_expiry_only(&self) -> bool {
@@ -105,20 +106,30 @@ impl Change {
     /// didn't see. For example, if two clients both find an empty set and increment that key, the second must
     /// read again, or it would undo the first client's increment.
     fn retypes_unseen_value(&self, state: &ObjectState, wall: WallTime) -> bool {
-        let (Some(seen), [Edit::Clear(None), .., Edit::Write(None, cell)]) =
-            (&self.seen, &self.edits[..])
+        let (Some(seen), [first, ..], [.., Edit::Write(None, cell)]) =
+            (&self.seen, &self.edits[..], &self.edits[..])
         else {
             return false;
         };
-        let entry_dots =
-            state.entries().iter().filter(|entry| entry.cell.is_value()).map(|entry| entry.dot);
-        let sibling_dots = state
-            .siblings()
-            .iter()
-            .filter(|sibling| sibling.live(wall).is_some())
-            .map(|sibling| sibling.dot);
-        Head::from_state(&seen.state).container(wall).is_some_and(|old| *cell != Cell::Head(old))
-            && entry_dots.chain(sibling_dots).any(|dot| !seen.state.vector().covers(dot))
+        (self.keeps_rank || *first == Edit::Clear(None))
+            && Head::from_state(&seen.state)
+                .container(wall)
+                .is_some_and(|old| *cell != Cell::Head(old))
+            && self.misses_value(state, cell, wall)
+    }
+
+    /// Whether `state` has a value that the change's read didn't see. Another insertion's head of the same type doesn't
+    /// count, unless the change would remove it.
+    fn misses_value(&self, state: &ObjectState, cell: &Cell, wall: WallTime) -> bool {
+        let is_other = |entry: &&Entry| !self.keeps_rank || entry.cell != *cell;
+        let entries = state.entries().iter().filter(|entry| entry.cell.is_value()).filter(is_other);
+        let siblings = state.siblings().iter().filter(|sibling| sibling.live(wall).is_some());
+        let mut dots = entries.map(|entry| entry.dot).chain(siblings.map(|sibling| sibling.dot));
+        dots.any(|dot| !self.has_seen(dot))
+    }
+
+    fn has_seen(&self, dot: Dot) -> bool {
+        self.seen.as_ref().is_some_and(|seen| seen.state.vector().covers(dot))
     }
 
     /// Whether the change would remove a value that has expired by `wall`, but not by the `undisputed` time
@@ -249,8 +260,8 @@ impl Change {
                     Ok(())
                 }
                 Edit::Write(slot, cell) => editor.write(slot, cell.clone()),
-                Edit::RaiseRank(container, rank) => {
-                    editor.raise_rank(*container, *rank);
+                Edit::ConfirmHead(container, rank) => {
+                    editor.confirm_head(*container, *rank);
                     Ok(())
                 }
             };
@@ -316,8 +327,8 @@ impl Change {
                     out.put_u8(WRITE_TAG);
                     cell.encode(&mut out);
                 }
-                Edit::RaiseRank(container, rank) => {
-                    out.put_u8(RAISE_RANK_TAG);
+                Edit::ConfirmHead(container, rank) => {
+                    out.put_u8(CONFIRM_HEAD_TAG);
                     Cell::Head(*container).encode(&mut out);
                     out.put_u64(rank.to_bits());
                 }
@@ -350,8 +361,8 @@ impl Change {
             change.edits.push(match reader.byte()? {
                 CLEAR_TAG => Edit::Clear(slot),
                 WRITE_TAG => Edit::Write(slot, Cell::decode(&mut reader)?),
-                RAISE_RANK_TAG if let Cell::Head(container) = Cell::decode(&mut reader)? => {
-                    Edit::RaiseRank(container, Stamp::from_bits(reader.fixed_u64()?))
+                CONFIRM_HEAD_TAG if let Cell::Head(container) = Cell::decode(&mut reader)? => {
+                    Edit::ConfirmHead(container, Stamp::from_bits(reader.fixed_u64()?))
                 }
                 _ => return Err(DecodeError::NotCanonical("an edit is of an unknown kind")),
             });
@@ -405,232 +416,4 @@ fn size(state: &ObjectState, wall: WallTime) -> (usize, usize) {
         runs::deleted(state).filter(|(step, _)| step.writer == Writer::Client).count();
     let entries = values.clone().filter(|entry| !is_old_id(entry)).count();
     (entries, values.map(bytes).sum::<usize>() + deleted_ids * CLIENT_ENTRY_BYTES)
-}
-
-/// Applies a change to a row.
-struct Editor<'a, 'm> {
-    change: &'a Change,
-    state: &'a mut ObjectState,
-    minter: Minter<'m>,
-    /// The newest stamp that the change has seen.
-    upto: Stamp,
-    /// The `since` stamp of new entries.
-    since: Stamp,
-    /// See [`runs::created_at`]. Taken before the change, and kept by its first marker.
-    created_at: Option<WallTime>,
-}
-
-impl Editor<'_, '_> {
-    fn row(&self) -> Row<'_> {
-        Row::new(self.state, self.change.head_stamps.map(|(floor, _)| floor))
-    }
-
-    /// Removes the entries that were deleted along with the whole object. Client runs are recorded in a
-    /// delete marker, because a client may continue its run.
-    fn prepare_member(&mut self, floor: Stamp) {
-        let mut removed =
-            self.state.take_entries(|entry| entry.cell.is_value() && entry.since <= floor);
-        removed.retain(
-            |entry| matches!(entry.cell, Cell::Count(step) if step.writer == Writer::Client),
-        );
-        let has_lost_creation =
-            self.recent_creation().is_some() && runs::created_at(self.state).is_none();
-        if !removed.is_empty() || has_lost_creation {
-            removed.extend(
-                self.state.take_entries(|entry| entry.cell.is_marker() && entry.slot.is_none()),
-            );
-            // Entries above the floor stay.
-            self.add_marker(None, removed, Stamp::default());
-        }
-    }
-
-    /// Removes the head's value if it has expired, along with any leftovers of earlier values.
-    fn prepare_head(&mut self) -> Result<(), TypeError> {
-        let (head, wall) = (Head::from_state(self.state), self.minter.wall);
-        let has_expired = has_expired(&head, self.state, wall);
-        if has_expired && self.change.seen.is_none() {
-            // This replica may have missed a write that extended the expiry.
-            return Err(TypeError::Unsure);
-        }
-        if self.change.is_expiry_only()
-            && head.live(wall).is_none()
-            && (has_expired || !self.state.has_values())
-        {
-            // The writer's read found a value, and a renewal sent before the expiry may still be in flight.
-            return Err(TypeError::Unsure);
-        }
-        if self.change.retypes_unseen_value(self.state, wall) {
-            return Err(TypeError::Unsure);
-        }
-        if has_expired {
-            self.remove_expired(&head);
-        } else if head.value.is_none() {
-            self.state.take_entries(|entry| matches!(entry.cell, Cell::Expiry(_)));
-        }
-        self.state.drop_tombstones();
-        Ok(())
-    }
-
-    /// Removes the head's typed value. Concurrent plain values stay until their own expiry.
-    fn remove_expired(&mut self, head: &Head) {
-        if self.state.rule() == ConflictRule::LastWriteWins {
-            return self.clear(None);
-        }
-        let siblings = head.independent_siblings(self.state);
-        let live_dots: Vec<Dot> = siblings
-            .filter(|sibling| sibling.live(self.minter.wall).is_some())
-            .map(|sibling| sibling.dot)
-            .collect();
-        self.state.retain_siblings(&live_dots);
-        self.clear_entries(None);
-    }
-
-    fn clear_entries(&mut self, slot: Option<&Bytes>) {
-        let removed =
-            self.state.take_entries(|entry| slot.is_none() || entry.slot.as_ref() == slot);
-        let is_head = self.change.head_stamps.is_none();
-        let needs_marker =
-            |entry: &Entry| is_head || matches!(entry.cell, Cell::Count(_) | Cell::Cleared { .. });
-        if removed.iter().any(needs_marker) {
-            self.add_marker(slot.cloned(), removed, self.upto);
-        }
-    }
-
-    fn clear(&mut self, slot: Option<&Bytes>) {
-        self.clear_entries(slot);
-        if slot.is_none()
-            && self.state.siblings().iter().any(|sibling| sibling.content != Content::Tombstone)
-        {
-            // Stamp the tombstone just above the plain value, so that it doesn't undo concurrent writes.
-            let stamp = self.state.overwritten_up_to().unwrap_or_default().next();
-            let tombstone =
-                Sibling { dot: (self.minter.next_dot)(), stamp, content: Content::Tombstone };
-            let context = Context { vector: self.state.vector().clone(), ..Context::default() };
-            self.state.write_keeping_entries(&context, tombstone);
-            self.state.drop_tombstones();
-        }
-    }
-
-    /// The counter's creation, unless all ids that precede it are too old to be retried.
-    fn recent_creation(&self) -> Option<WallTime> {
-        self.created_at.filter(|at| at.after(DEDUP_RETENTION) > self.minter.wall)
-    }
-
-    /// Adds a delete marker for the `removed` entries, merging in any markers among them.
-    fn add_marker(&mut self, slot: Slot, removed: Vec<Entry>, mut up_to: Stamp) {
-        let creation = self.recent_creation().map(runs::creation_step);
-        let mut steps: Vec<_> =
-            creation.map(|step| (step, self.minter.stamp)).into_iter().collect();
-        for entry in removed {
-            match entry.cell {
-                Cell::Count(step) => steps.push((step, self.minter.stamp)),
-                Cell::Cleared { up_to: old_upto, steps: old_steps } => {
-                    up_to = up_to.max(old_upto);
-                    steps.extend(old_steps);
-                }
-                _ => {}
-            }
-        }
-        let (dot, steps) = ((self.minter.next_dot)(), runs::continuable_steps(steps, self.state));
-        self.add(dot, Stamp::default(), slot, Cell::Cleared { up_to, steps });
-    }
-
-    fn write(&mut self, slot: &Slot, cell: Cell) -> Result<(), TypeError> {
-        let (dot, is_head) = ((self.minter.next_dot)(), self.change.head_stamps.is_none());
-        let mut since = self.since;
-        let base_amount = counter_base(self.state).map(|(_, base_amount)| base_amount);
-        let current = self.row().value_at(slot.as_ref(), base_amount);
-        let has_plain =
-            self.state.siblings().iter().any(|sibling| sibling.live(self.minter.wall).is_some());
-        let is_in_slot = |entry: &Entry| entry.slot == *slot;
-        let Some(requested) = kind_of(&cell) else {
-            if current.is_some() {
-                self.state.take_entries(|entry| matches!(entry.cell, Cell::Expiry(_)));
-                self.add(dot, since, None, cell);
-            }
-            return Ok(());
-        };
-        if current.is_none() && has_plain && (requested != Kind::Counter || base_amount.is_none()) {
-            let wrong_type = TypeError::WrongType { found: None, asked: requested };
-            return Err(if requested == Kind::Counter {
-                TypeError::NotANumber
-            } else {
-                wrong_type
-            });
-        }
-        if is_head && current.is_none() && !has_plain && self.change.expires_at.is_some() {
-            let dot = (self.minter.next_dot)();
-            self.add(dot, since, None, Cell::Expiry(self.change.expires_at));
-        }
-        let cell = match (cell, current) {
-            (Cell::Count(new), current) => {
-                let current = current.or(base_amount.map(Document::Counter));
-                let amount = if new.writer == Writer::Node { new.total } else { Amount::default() };
-                Update::Add { amount, is_whole: self.change.integer_only }.apply(current)?;
-                let is_continued = |entry: &Entry| match entry.cell {
-                    Cell::Count(old) if new.writer == Writer::Node => {
-                        old.writer == Writer::Node
-                            && entry.dot.actor == dot.actor
-                            && is_in_slot(entry)
-                    }
-                    Cell::Count(old) => old.run == new.run,
-                    _ => false,
-                };
-                let previous = self.state.take_entries(is_continued);
-                // A run covered by a delete of the whole map stays deleted, even if a writer continues it
-                // concurrently.
-                since = previous.iter().map(|entry| entry.since).min().unwrap_or(since);
-                Cell::Count(runs::next_step(new, runs::id(dot, slot.as_ref()), &previous))
-            }
-            (_, Some(current)) if current.kind() != requested => {
-                return Err(TypeError::WrongType { found: Some(current.kind()), asked: requested });
-            }
-            (cell, current) => {
-                let previous = self.state.take_entries(|entry| {
-                    is_in_slot(entry) && kind_of(&entry.cell) == Some(requested)
-                });
-                if self.change.keeps_rank {
-                    since = previous.iter().map(head_rank::of).fold(head_rank::LOWEST, Stamp::max);
-                }
-                match (cell, current) {
-                    (Cell::Min(new), Some(Document::Min(old))) => Cell::Min(new.min(old)),
-                    (Cell::Max(new), Some(Document::Max(old))) => Cell::Max(new.max(old)),
-                    (Cell::Distinct(new), Some(Document::Distinct(old))) => {
-                        Cell::Distinct(old.union(&new))
-                    }
-                    (cell, _) => cell,
-                }
-            }
-        };
-        self.add(dot, since, slot.clone(), cell);
-        Ok(())
-    }
-
-    fn raise_rank(&mut self, container: Container, rank: Stamp) {
-        let previous = self.state.take_entries(|entry| entry.cell == Cell::Head(container));
-        if let Some(old_rank) = previous.iter().map(head_rank::of).max() {
-            let dot = (self.minter.next_dot)();
-            self.add(dot, rank.max(old_rank), None, Cell::Head(container));
-        }
-    }
-
-    fn add(&mut self, dot: Dot, since: Stamp, slot: Slot, cell: Cell) {
-        self.state.add_entry(Entry { dot, stamp: self.minter.stamp, since, slot, cell });
-    }
-}
-
-/// The type that a cell gives its slot, or `None` for expiries and delete markers.
-const fn kind_of(cell: &Cell) -> Option<Kind> {
-    Some(match cell {
-        Cell::Count(_) => Kind::Counter,
-        Cell::Register(_) => Kind::Register,
-        Cell::Flag(_) | Cell::Member => Kind::Flag,
-        Cell::Min(_) => Kind::Min,
-        Cell::Max(_) => Kind::Max,
-        Cell::Distinct(_) => Kind::Distinct,
-        Cell::Head(Container::Set) => Kind::Set,
-        Cell::Head(Container::Sorted) => Kind::Sorted,
-        Cell::Head(Container::Map) => Kind::Map,
-        Cell::Expiry(_) | Cell::Cleared { .. } => return None,
-    })
 }

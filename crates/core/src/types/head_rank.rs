@@ -1,7 +1,8 @@
 //! The rank with which a collection's head competes against a concurrent plain value or another type (safety rule 24).
 //!
 //! An insertion writes the head before its members, and may fail in between. An empty collection would then hide an
-//! acknowledged write. So the head keeps its old rank, and is raised only to the `since` of a member that was written.
+//! acknowledged write. So that first write removes nothing and keeps the head's rank. A third one *confirms* the head: it
+//! raises the rank to the `since` of a member that was written, removes an earlier type, and settles the expiry.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use super::row::Row;
 use crate::object::{Cell, ConflictRule, Container, Entry, ObjectState, Writer};
 use crate::time::Stamp;
 
-/// The rank of a new collection, which loses to every other value.
+/// The rank of a new collection, which loses to every other value. It also marks that collection's expiry.
 pub(super) const LOWEST: Stamp = Stamp::from_bits(1);
 /// With last-write-wins, how far a head's rank may trail its newest member. A busy collection thus needs only one
 /// additional write per second.
@@ -19,6 +20,11 @@ const MAX_LAG: Duration = Duration::from_secs(1);
 /// The rank of a head's entry. Older releases and replacements don't set `since`, and rank by their stamp.
 pub(super) fn of(entry: &Entry) -> Stamp {
     if entry.since == Stamp::default() { entry.stamp } else { entry.since }
+}
+
+/// Whether the entry is the head or the expiry of a collection that was never confirmed.
+pub(super) fn is_provisional(entry: &Entry) -> bool {
+    matches!(entry.cell, Cell::Head(_) | Cell::Expiry(_)) && entry.since == LOWEST
 }
 
 /// Whether the entry is a head whose rank no member above the floor has raised. It yields to any other type.
@@ -38,14 +44,20 @@ pub fn member_rank(state: &ObjectState) -> Stamp {
     entries.map(|entry| entry.since).max().unwrap_or_default()
 }
 
-/// Whether a head must be raised to `rank` before its update is acknowledged.
-pub fn needs_raise(head: &ObjectState, container: Container, rank: Stamp) -> bool {
-    let entries = head.entries().iter().filter(|entry| entry.cell == Cell::Head(container));
-    let Some(entry) = entries.max_by_key(|entry| of(entry)) else { return false };
-    let is_stale =
-        head.rule() == ConflictRule::LastWriteWins && of(entry).wall().after(MAX_LAG) < rank.wall();
+/// The rank with which a head must be confirmed before its update is acknowledged, or `None` if it needs no confirmation.
+pub fn rank_to_confirm(
+    head: &ObjectState,
+    container: Container,
+    member_rank: Stamp,
+) -> Option<Stamp> {
+    let heads = || head.entries().iter().filter(|entry| matches!(entry.cell, Cell::Head(_)));
+    let is_own = |entry: &&Entry| entry.cell == Cell::Head(container);
+    let entry = heads().filter(is_own).max_by_key(|entry| of(entry))?;
+    let is_stale = head.rule() == ConflictRule::LastWriteWins
+        && of(entry).wall().after(MAX_LAG) < member_rank.wall();
     let floor = Head::from_state(head).floor;
-    is_stale || is_unconfirmed(entry, floor) && rank > floor.max(LOWEST)
+    (is_stale || is_unconfirmed(entry, floor) || !heads().all(|entry| is_own(&entry)))
+        .then(|| member_rank.max(floor.max(LOWEST).next()))
 }
 
 #[cfg(test)]
@@ -99,7 +111,7 @@ mod tests {
             assert_eq!(Head::from_state(&head).value, None);
             let mut other_replica = new_set(2_000);
             for head in [&mut head, &mut other_replica] {
-                apply(head, 3_000, Edit::RaiseRank(Container::Set, at(2_000)));
+                apply(head, 3_000, Edit::ConfirmHead(Container::Set, at(2_000)));
                 let merged = head.clone().merge(put(put_at));
                 assert_eq!(Head::from_state(&merged).value.is_some(), set_wins);
             }
@@ -107,20 +119,20 @@ mod tests {
     }
 
     #[test]
-    fn raise_does_not_recreate_deleted_head() {
+    fn confirmation_does_not_recreate_deleted_head() {
         let mut head = new_set(1_000);
         apply(&mut head, 2_000, Edit::Clear(None));
-        apply(&mut head, 3_000, Edit::RaiseRank(Container::Set, at(1_000)));
+        apply(&mut head, 3_000, Edit::ConfirmHead(Container::Set, at(1_000)));
         assert!(!head.has_collection_head());
     }
 
     #[test]
     fn busy_collection_is_raised_once_per_second() {
         let mut head = new_set(1_000);
-        assert!(needs_raise(&head, Container::Set, at(1_000)));
-        apply(&mut head, 1_010, Edit::RaiseRank(Container::Set, at(1_000)));
+        assert_eq!(rank_to_confirm(&head, Container::Set, at(1_000)), Some(at(1_000)));
+        apply(&mut head, 1_010, Edit::ConfirmHead(Container::Set, at(1_000)));
         apply(&mut head, 2_000, Edit::Write(None, Cell::Head(Container::Set)));
-        assert!(!needs_raise(&head, Container::Set, at(2_000)));
-        assert!(needs_raise(&head, Container::Set, at(2_001)));
+        assert_eq!(rank_to_confirm(&head, Container::Set, at(2_000)), None);
+        assert_eq!(rank_to_confirm(&head, Container::Set, at(2_001)), Some(at(2_001)));
     }
 }

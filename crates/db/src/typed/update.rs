@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! a counter:     get the head -> put the head
-//! some members:  get the head and those members -> put the head -> put those members [-> raise the head's rank]
+//! some members:  get the head and those members -> put the head -> put those members [-> confirm the head]
 //! ```
 //!
 //! The put carries the state that was read, so the minting replica learns of any type, expiry or delete that
@@ -18,7 +18,7 @@ use stator_core::protocol::request::{
 use stator_core::time::{Stamp, WallTime};
 use stator_core::types::{
     Change, Document, Edit, Head, Seen, TypeError, Update, check_tallies, member_rank,
-    member_value, needs_raise,
+    member_value, rank_to_confirm,
 };
 
 use super::{BATCH_SIZE, MAX_ATTEMPTS, ROW_STEPS, TypedObject, read_rows};
@@ -50,12 +50,24 @@ pub(crate) async fn update(
     update: &Update,
     expires_at: Option<WallTime>,
 ) -> Result<UpdateOutcome, Error> {
-    let updater = Updater { db, key, update, expires_at };
+    let updater = Updater { db, key, update, expires_at, allows_plain: false };
     let is_clear = matches!(update, Update::Set(document) if document.is_empty());
     match update.kind().container().filter(|_| !is_clear) {
         Some(container) => retry(|| updater.update_members(container)).await,
         None => retry(|| updater.update_head(is_clear)).await,
     }
+}
+
+/// Inserts members like [`update`], but becomes the sibling of a plain value instead of failing.
+pub(crate) async fn insert_as_sibling(
+    db: &Db<'_>,
+    key: &ObjectKey,
+    container: Container,
+    update: &Update,
+    expires_at: Option<WallTime>,
+) -> Result<UpdateOutcome, Error> {
+    let updater = Updater { db, key, update, expires_at, allows_plain: true };
+    retry(|| updater.update_members(container)).await
 }
 
 /// Sets a typed object's expiry. Fails with [`Error::NotFound`] if the object no longer exists when the
@@ -81,6 +93,7 @@ struct Updater<'a> {
     key: &'a ObjectKey,
     update: &'a Update,
     expires_at: Option<WallTime>,
+    allows_plain: bool,
 }
 
 impl<'a> Updater<'a> {
@@ -129,7 +142,8 @@ impl<'a> Updater<'a> {
         // A replace raises the floor, which removes all old members, so their rows need not be read.
         let (mut object, rows) =
             self.read(container, if is_replace { &[] } else { &names }).await?;
-        if !is_replace {
+        let old_container = object.head.container(self.db.now());
+        if !is_replace && (!self.allows_plain || object.head.live(self.db.now()).is_some()) {
             object = object.require_kind(update.kind()).await?;
         }
         let before = object.collect_members(container, &names, &rows);
@@ -142,17 +156,24 @@ impl<'a> Updater<'a> {
         }
         let mut outcome = UpdateOutcome { before, after: None, ack: None };
         let mut head_stamps = (object.head.floor, Stamp::default());
-        let (mut unranked_head, mut has_changed) = (None, is_replace);
+        let (mut unconfirmed_head, mut has_changed) = (None, false);
+        // An emptied collection keeps its head, so the head's write doesn't count as a creation.
+        let needs_expiry = adds_data
+            && !is_replace
+            && old_container == Some(container)
+            && outcome.before.is_none()
+            && self.expires_at.is_some()
+            && object.head.expires_at.is_none()
+            && object.is_empty_collection().await == Ok(true);
         if adds_data {
             let change = self.collection_head_change(&object, container);
             let keeps_rank = change.keeps_rank;
             let ack = put(self.db, self.key.clone(), change).await?;
             let state = written_row(&ack);
-            let head = Head::from_state(&state);
-            head_stamps = (head.floor, state.newest_stamp());
-            // A new collection's expiry also applies to the members of later updates.
-            has_changed |= self.expires_at.is_some() && head.expires_at == self.expires_at;
-            unranked_head = keeps_rank.then_some(state);
+            head_stamps = (Head::from_state(&state).floor, state.newest_stamp());
+            // A higher floor shows that the write has removed a value, such as an expired one.
+            has_changed = !keeps_rank || head_stamps.0 > object.head.floor;
+            unconfirmed_head = keeps_rank.then_some(state);
             outcome.ack = Some(ack);
         } else if outcome.before.is_none() {
             return Ok(outcome);
@@ -179,12 +200,15 @@ impl<'a> Updater<'a> {
             outcome.ack.get_or_insert(reply);
         };
         self.put_members(container, (0..names.len()).map(change_at), has_changed, on_ack).await?;
-        if let Some(state) = unranked_head.filter(|head| needs_raise(head, container, rank)) {
-            let seen = Some(Seen { state, ..object.reply.seen() });
-            let edits = vec![Edit::RaiseRank(container, rank)];
-            let change = Change { seen, edits, ..Change::default() };
-            let reply = put(self.db, self.key.clone(), change.clone()).await;
-            self.retry_if_refused(self.key, &change, reply).await.map_err(Error::after_write)?;
+        if let Some(head) = unconfirmed_head {
+            let seen = Seen { state: head, ..object.reply.seen() };
+            self.confirm_head(seen, container, rank).await.map_err(Error::after_write)?;
+        }
+        if needs_expiry {
+            match expire(self.db, self.key, self.expires_at).await {
+                Ok(_) | Err(Error::NotFound) => {}
+                Err(error) => return Err(error.after_write()),
+            }
         }
         if after.is_empty()
             && object.head.expires_at.is_some()
@@ -226,14 +250,32 @@ impl<'a> Updater<'a> {
     fn collection_head_change(&self, object: &TypedObject<'_>, container: Container) -> Change {
         let mut change = self.head_change(object);
         let is_replace = matches!(self.update, Update::Set(_));
+        change.keeps_rank = !is_replace && self.db.node.view().all_upgraded;
         // Clear only a live value. The minting replica removes an expired one itself, and keeps its siblings.
         let old = object.head.live(self.db.now());
-        if is_replace || old.is_some_and(|old| old.kind() != self.update.kind()) {
+        let is_retyped = old.is_some_and(|old| old.kind() != self.update.kind());
+        if is_replace || is_retyped && !change.keeps_rank {
             change.edits.push(Edit::Clear(None));
         }
-        change.keeps_rank = !is_replace && self.db.node.view().all_upgraded;
         change.edits.push(Edit::Write(None, Cell::Head(container)));
         change
+    }
+
+    /// Confirms the head if it needs that, once the members are written.
+    async fn confirm_head(
+        &self,
+        head: Seen,
+        container: Container,
+        member_rank: Stamp,
+    ) -> Result<(), Error> {
+        let Some(rank) = rank_to_confirm(&head.state, container, member_rank) else {
+            return Ok(());
+        };
+        let edits = vec![Edit::ConfirmHead(container, rank)];
+        let change =
+            Change { seen: Some(head), expires_at: self.expires_at, edits, ..Change::default() };
+        let reply = put(self.db, self.key.clone(), change.clone()).await;
+        self.retry_if_refused(self.key, &change, reply).await.map(drop)
     }
 
     /// Writes the member rows and passes each acknowledgement to `on_ack`. A failure counts as refused only

@@ -10,11 +10,11 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use stator_core::membership::admin::AdminResult;
 use stator_core::object::ObjectKey;
-use stator_core::protocol::request::{ClientResult, Operation, RequestError};
+use stator_core::protocol::request::{ClientResult, Operation, Outcome, RequestError};
 use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::ring::view::View;
 use stator_core::time::{Instant, WallTime};
-use stator_core::types::{Document, Update};
+use stator_core::types::{Document, Tally, Update};
 use stator_db::{Db, Expiry, KeyLock, Mutation, Node};
 
 use super::counters::overwrite;
@@ -71,20 +71,21 @@ fn field(text: &'static str) -> Update {
     in_field(Update::Set(Document::Register(text.into())))
 }
 
-/// Runs an update that may make only `puts` writes, and returns whether it was acknowledged.
+/// Runs an update that may make only `puts` writes.
 fn update_until_failure(
     drill: &mut Drill,
     node: usize,
     key: &ObjectKey,
     update: Update,
+    expiry: Expiry,
     puts: usize,
-) -> bool {
+) -> Result<(), Outcome> {
     let key = key.clone();
     drill.call_node(node, async move |node| {
         let node = FailingNode { node, puts_left: puts.into() };
         let quorum = QuorumOptions { w: Some(Level::Count(1)), ..QuorumOptions::default() };
         let db = Db::new(&node, Duration::from_secs(2), 1 << 20).with_quorum(quorum);
-        db.update(&key, &update, Expiry::Never).await.is_ok()
+        db.update(&key, &update, expiry).await.map(drop).map_err(|error| error.outcome())
     })
 }
 
@@ -118,8 +119,10 @@ fn failed_insertion_does_not_hide_concurrent_put() {
             drill.wait(5);
             let mut expected = Vec::new();
             for (index, ((_, update, value), puts)) in runs.iter().enumerate() {
+                let (key, update) = (key_of(index), update.clone());
                 let is_acknowledged =
-                    update_until_failure(drill, update_node, &key_of(index), update.clone(), *puts);
+                    update_until_failure(drill, update_node, &key, update, Expiry::Never, *puts)
+                        .is_ok();
                 assert!(is_acknowledged || *puts < 3, "three writes are enough");
                 expected.push(if is_acknowledged { *value } else { "0" });
             }
@@ -153,7 +156,10 @@ fn failed_insertion_does_not_hide_concurrent_type() {
                 drill.wait(15);
                 for (key, puts) in [(&failed, 1), (&succeeded, 3)] {
                     drill.update(0, key, other.clone(), Expiry::Never);
-                    assert_eq!(update_until_failure(drill, 2, key, field("new"), puts), puts == 3);
+                    // The failed insertion's expiry doesn't apply to the other value either.
+                    let expiry = Expiry::At(drill.in_seconds(if puts == 1 { 60 } else { 600 }));
+                    let result = update_until_failure(drill, 2, key, field("new"), expiry, puts);
+                    assert_eq!(result.is_ok(), puts == 3);
                 }
                 drill.wait(90);
                 assert_eq!(drill.get(1, &failed).as_deref(), Ok(*value));
@@ -161,4 +167,92 @@ fn failed_insertion_does_not_hide_concurrent_type() {
             });
         }
     }
+}
+
+/// The failed insertions find an empty collection of another type, and must not delete it.
+#[test]
+fn failed_change_of_type_keeps_concurrent_members() {
+    let emptied = vec![member("old", true), member("old", false)];
+    let cases = [(emptied, vec![field("new")]), (vec![], vec![member("lost", true), field("new")])];
+    for bucket in ["default", "redis.0"] {
+        for (earlier, failing) in &cases {
+            run_drill(5, 1, |drill| {
+                let key = key(bucket, "key");
+                let nodes = drill.nodes_for(&key);
+                drill.split(&nodes[2..], 60);
+                drill.wait(15);
+                for node in [nodes[0], nodes[2]] {
+                    earlier
+                        .iter()
+                        .for_each(|old| drill.update(node, &key, old.clone(), Expiry::Never));
+                }
+                drill.update(nodes[0], &key, member("kept", true), Expiry::Never);
+                for update in failing {
+                    let result = update_until_failure(
+                        drill,
+                        nodes[2],
+                        &key,
+                        update.clone(),
+                        Expiry::Never,
+                        1,
+                    );
+                    assert_eq!(result, Err(Outcome::Refused));
+                }
+                drill.wait(90);
+                drill.update(nodes[1], &key, member("next", true), Expiry::Never);
+                assert_eq!(drill.get(nodes[2], &key).as_deref(), Ok(r#"["kept","next"]"#));
+            });
+        }
+    }
+}
+
+#[test]
+fn emptied_set_does_not_hide_concurrent_map_of_tallies() {
+    run_drill(3, 1, |drill| {
+        let key = key("default", "key");
+        drill.split(&[2], 40);
+        drill.wait(15);
+        let since = drill.in_seconds(0);
+        let tally = Update::Tally(Tally { writer: 7, sequence: 1, total: 5.into(), since });
+        assert_eq!(update_until_failure(drill, 2, &key, in_field(tally), Expiry::Never, 3), Ok(()));
+        for is_inserted in [true, false] {
+            drill.update(0, &key, member("gone", is_inserted), Expiry::Never);
+        }
+        drill.wait(90);
+        assert_eq!(drill.get(1, &key).as_deref(), Ok(r#"{"field":5}"#));
+    });
+}
+
+/// A new collection has its own expiry, whatever an emptied or failed one has left behind.
+#[test]
+fn new_collection_has_its_own_expiry() {
+    run_drill(3, 1, |drill| {
+        let soon = Expiry::At(drill.in_seconds(60));
+        let [failed, refilled, retyped] =
+            ["failed", "refilled", "retyped"].map(|name| key("default", name));
+        assert!(update_until_failure(drill, 0, &failed, member("a", true), soon, 1).is_err());
+        drill.update(0, &failed, member("b", true), Expiry::Never);
+        for (key, next) in [(&refilled, member("b", true)), (&retyped, field("b"))] {
+            drill.update(0, key, member("a", true), Expiry::Never);
+            drill.update(0, key, member("a", false), Expiry::Never);
+            drill.update(0, key, next, soon);
+            assert_ne!(drill.get(1, key).as_deref(), Ok(""));
+        }
+        drill.wait(90);
+        for (key, expected) in [(failed, r#"["b"]"#), (refilled, ""), (retyped, "")] {
+            assert_eq!(drill.get(1, &key).as_deref(), Ok(expected));
+        }
+    });
+}
+
+/// The head's write removes the expired value, which a concurrent renewal might have saved.
+#[test]
+fn insertion_that_removed_expired_value_is_not_refused() {
+    run_drill(3, 1, |drill| {
+        let key = key("redis.0", "key");
+        drill.update(0, &key, add(1), Expiry::At(drill.in_seconds(1)));
+        drill.wait(2);
+        let result = update_until_failure(drill, 0, &key, member("a", true), Expiry::Never, 1);
+        assert_eq!(result, Err(Outcome::Indeterminate));
+    });
 }

@@ -1,0 +1,272 @@
+//! Applies the edits of a change to a row, one at a time.
+
+use bytes::Bytes;
+
+use super::{Change, Minter, has_expired};
+use crate::object::context::Context;
+use crate::object::{
+    Amount, Cell, ConflictRule, Container, Content, Entry, ObjectState, Sibling, Slot, Writer,
+};
+use crate::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
+use crate::types::row::{Row, counter_base};
+use crate::types::{DEDUP_RETENTION, Document, Head, Kind, TypeError, Update, head_rank, runs};
+use crate::version::Dot;
+
+pub(super) struct Editor<'a, 'm> {
+    pub(super) change: &'a Change,
+    pub(super) state: &'a mut ObjectState,
+    pub(super) minter: Minter<'m>,
+    /// The newest stamp that the change has seen.
+    pub(super) upto: Stamp,
+    /// The `since` stamp of new entries.
+    pub(super) since: Stamp,
+    /// See [`runs::created_at`]. Taken before the change, and kept by its first marker.
+    pub(super) created_at: Option<WallTime>,
+}
+
+impl Editor<'_, '_> {
+    fn row(&self) -> Row<'_> {
+        Row::new(self.state, self.change.head_stamps.map(|(floor, _)| floor))
+    }
+
+    /// Removes the entries that were deleted along with the whole object. Client runs are recorded in a
+    /// delete marker, because a client may continue its run.
+    pub(super) fn prepare_member(&mut self, floor: Stamp) {
+        let mut removed =
+            self.state.take_entries(|entry| entry.cell.is_value() && entry.since <= floor);
+        removed.retain(
+            |entry| matches!(entry.cell, Cell::Count(step) if step.writer == Writer::Client),
+        );
+        let has_lost_creation =
+            self.recent_creation().is_some() && runs::created_at(self.state).is_none();
+        if !removed.is_empty() || has_lost_creation {
+            removed.extend(
+                self.state.take_entries(|entry| entry.cell.is_marker() && entry.slot.is_none()),
+            );
+            // Entries above the floor stay.
+            self.add_marker(None, removed, Stamp::default());
+        }
+    }
+
+    /// Removes the head's value if it has expired, along with any leftovers of earlier values.
+    pub(super) fn prepare_head(&mut self) -> Result<(), TypeError> {
+        let (head, wall) = (Head::from_state(self.state), self.minter.wall);
+        let has_expired = has_expired(&head, self.state, wall);
+        if has_expired && self.change.seen.is_none() {
+            // This replica may have missed a write that extended the expiry.
+            return Err(TypeError::Unsure);
+        }
+        if self.change.is_expiry_only()
+            && head.live(wall).is_none()
+            && (has_expired || !self.state.has_values())
+        {
+            // The writer's read found a value, and a renewal sent before the expiry may still be in flight.
+            return Err(TypeError::Unsure);
+        }
+        if self.change.retypes_unseen_value(self.state, wall) {
+            return Err(TypeError::Unsure);
+        }
+        if has_expired {
+            self.remove_expired(&head);
+        } else if head.value.is_none() {
+            self.state.take_entries(|entry| matches!(entry.cell, Cell::Expiry(_)));
+        }
+        self.state.drop_tombstones();
+        Ok(())
+    }
+
+    /// Removes the head's typed value. Concurrent plain values stay until their own expiry.
+    pub(super) fn remove_expired(&mut self, head: &Head) {
+        if self.state.rule() == ConflictRule::LastWriteWins {
+            return self.clear(None);
+        }
+        let siblings = head.independent_siblings(self.state);
+        let live_dots: Vec<Dot> = siblings
+            .filter(|sibling| sibling.live(self.minter.wall).is_some())
+            .map(|sibling| sibling.dot)
+            .collect();
+        self.state.retain_siblings(&live_dots);
+        self.clear_entries(None);
+    }
+
+    fn clear_entries(&mut self, slot: Option<&Bytes>) {
+        let removed =
+            self.state.take_entries(|entry| slot.is_none() || entry.slot.as_ref() == slot);
+        let is_head = self.change.head_stamps.is_none();
+        let needs_marker =
+            |entry: &Entry| is_head || matches!(entry.cell, Cell::Count(_) | Cell::Cleared { .. });
+        if removed.iter().any(needs_marker) {
+            self.add_marker(slot.cloned(), removed, self.upto);
+        }
+    }
+
+    pub(super) fn clear(&mut self, slot: Option<&Bytes>) {
+        self.clear_entries(slot);
+        if slot.is_none()
+            && self.state.siblings().iter().any(|sibling| sibling.content != Content::Tombstone)
+        {
+            // Stamp the tombstone just above the plain value, so that it doesn't undo concurrent writes.
+            let stamp = self.state.overwritten_up_to().unwrap_or_default().next();
+            let tombstone =
+                Sibling { dot: (self.minter.next_dot)(), stamp, content: Content::Tombstone };
+            let context = Context { vector: self.state.vector().clone(), ..Context::default() };
+            self.state.write_keeping_entries(&context, tombstone);
+            self.state.drop_tombstones();
+        }
+    }
+
+    /// The counter's creation, unless all ids that precede it are too old to be retried.
+    fn recent_creation(&self) -> Option<WallTime> {
+        self.created_at.filter(|at| at.after(DEDUP_RETENTION) > self.minter.wall)
+    }
+
+    /// Adds a delete marker for the `removed` entries, merging in any markers among them.
+    pub(super) fn add_marker(&mut self, slot: Slot, removed: Vec<Entry>, mut up_to: Stamp) {
+        let creation = self.recent_creation().map(runs::creation_step);
+        let mut steps: Vec<_> =
+            creation.map(|step| (step, self.minter.stamp)).into_iter().collect();
+        for entry in removed {
+            match entry.cell {
+                Cell::Count(step) => steps.push((step, self.minter.stamp)),
+                Cell::Cleared { up_to: old_upto, steps: old_steps } => {
+                    up_to = up_to.max(old_upto);
+                    steps.extend(old_steps);
+                }
+                _ => {}
+            }
+        }
+        let (dot, steps) = ((self.minter.next_dot)(), runs::continuable_steps(steps, self.state));
+        self.add(dot, Stamp::default(), slot, Cell::Cleared { up_to, steps });
+    }
+
+    pub(super) fn write(&mut self, slot: &Slot, cell: Cell) -> Result<(), TypeError> {
+        let (dot, is_head) = ((self.minter.next_dot)(), self.change.head_stamps.is_none());
+        let mut since = self.since;
+        let base_amount = counter_base(self.state).map(|(_, base_amount)| base_amount);
+        let current = self.row().value_at(slot.as_ref(), base_amount);
+        let has_plain =
+            self.state.siblings().iter().any(|sibling| sibling.live(self.minter.wall).is_some());
+        let is_in_slot = |entry: &Entry| entry.slot == *slot;
+        let Some(requested) = kind_of(&cell) else {
+            if current.is_some() {
+                self.state.take_entries(|entry| matches!(entry.cell, Cell::Expiry(_)));
+                self.add(dot, since, None, cell);
+            }
+            return Ok(());
+        };
+        let is_checked = self.change.keeps_rank && self.is_checked_by_writer(&cell);
+        let is_base = requested == Kind::Counter && base_amount.is_some();
+        if current.is_none() && has_plain && !is_base && !is_checked {
+            let wrong_type = TypeError::WrongType { found: None, asked: requested };
+            return Err(if requested == Kind::Counter {
+                TypeError::NotANumber
+            } else {
+                wrong_type
+            });
+        }
+        if is_head && current.is_none() && !has_plain && self.change.expires_at.is_some() {
+            let dot = (self.minter.next_dot)();
+            let since = if self.change.keeps_rank { head_rank::LOWEST } else { since };
+            self.add(dot, since, None, Cell::Expiry(self.change.expires_at));
+        }
+        let cell = match (cell, current) {
+            (Cell::Count(new), current) => {
+                let current = current.or(base_amount.map(Document::Counter));
+                let amount = if new.writer == Writer::Node { new.total } else { Amount::default() };
+                Update::Add { amount, is_whole: self.change.integer_only }.apply(current)?;
+                let is_continued = |entry: &Entry| match entry.cell {
+                    Cell::Count(old) if new.writer == Writer::Node => {
+                        old.writer == Writer::Node
+                            && entry.dot.actor == dot.actor
+                            && is_in_slot(entry)
+                    }
+                    Cell::Count(old) => old.run == new.run,
+                    _ => false,
+                };
+                let previous = self.state.take_entries(is_continued);
+                // A run covered by a delete of the whole map stays deleted, even if a writer continues it
+                // concurrently.
+                since = previous.iter().map(|entry| entry.since).min().unwrap_or(since);
+                Cell::Count(runs::next_step(new, runs::id(dot, slot.as_ref()), &previous))
+            }
+            (_, Some(current)) if current.kind() != requested && !is_checked => {
+                return Err(TypeError::WrongType { found: Some(current.kind()), asked: requested });
+            }
+            (cell, current) => {
+                let previous = self.state.take_entries(|entry| {
+                    is_in_slot(entry) && kind_of(&entry.cell) == Some(requested)
+                });
+                if self.change.keeps_rank {
+                    since = previous.iter().map(head_rank::of).fold(head_rank::LOWEST, Stamp::max);
+                }
+                match (cell, current) {
+                    (Cell::Min(new), Some(Document::Min(old))) => Cell::Min(new.min(old)),
+                    (Cell::Max(new), Some(Document::Max(old))) => Cell::Max(new.max(old)),
+                    (Cell::Distinct(new), Some(Document::Distinct(old))) => {
+                        Cell::Distinct(old.union(&new))
+                    }
+                    (cell, _) => cell,
+                }
+            }
+        };
+        self.add(dot, since, slot.clone(), cell);
+        Ok(())
+    }
+
+    /// Whether the writer has checked the row's values: a plain one, or a collection that it found empty. A collection that
+    /// is about to expire may instead have looked expired.
+    fn is_checked_by_writer(&self, cell: &Cell) -> bool {
+        let (head, wall) = (Head::from_state(self.state), self.minter.wall);
+        (head.value.is_none() || head.container(wall.after(2 * MAX_CLOCK_SKEW)).is_some())
+            && !self.change.misses_value(self.state, cell, wall)
+    }
+
+    pub(super) fn confirm_head(&mut self, container: Container, mut rank: Stamp) {
+        let previous = self.state.take_entries(|entry| entry.cell == Cell::Head(container));
+        let Some(old_rank) = previous.iter().map(head_rank::of).max() else { return };
+        let (change, is_new) = (self.change, old_rank == head_rank::LOWEST);
+        let is_expiry = |entry: &Entry| matches!(entry.cell, Cell::Expiry(_));
+        let old_types = self.state.take_entries(|entry| {
+            matches!(entry.cell, Cell::Head(_)) && change.has_seen(entry.dot)
+        });
+        let old_type_rank = old_types.iter().map(head_rank::of).max().filter(|_| is_new);
+        let is_retyped = old_type_rank.is_some();
+        if let Some(floor) = old_type_rank {
+            // The old type then yields if a concurrent insertion rewrites its head and fails. A higher floor could
+            // delete members of the new type.
+            let markers = self.state.take_entries(|entry| entry.cell.is_marker());
+            self.add_marker(None, markers, floor);
+            rank = rank.max(floor.next());
+        }
+        self.state.take_entries(|entry| {
+            is_expiry(entry)
+                && (head_rank::is_provisional(entry) || is_retyped && change.has_seen(entry.dot))
+        });
+        if is_new && change.expires_at.is_some() && !self.state.entries().iter().any(is_expiry) {
+            let dot = (self.minter.next_dot)();
+            self.add(dot, Stamp::default(), None, Cell::Expiry(change.expires_at));
+        }
+        let dot = (self.minter.next_dot)();
+        self.add(dot, rank.max(old_rank), None, Cell::Head(container));
+    }
+
+    fn add(&mut self, dot: Dot, since: Stamp, slot: Slot, cell: Cell) {
+        self.state.add_entry(Entry { dot, stamp: self.minter.stamp, since, slot, cell });
+    }
+}
+
+/// The type that a cell gives its slot, or `None` for expiries and delete markers.
+const fn kind_of(cell: &Cell) -> Option<Kind> {
+    Some(match cell {
+        Cell::Count(_) => Kind::Counter,
+        Cell::Register(_) => Kind::Register,
+        Cell::Flag(_) | Cell::Member => Kind::Flag,
+        Cell::Min(_) => Kind::Min,
+        Cell::Max(_) => Kind::Max,
+        Cell::Distinct(_) => Kind::Distinct,
+        Cell::Head(Container::Set) => Kind::Set,
+        Cell::Head(Container::Sorted) => Kind::Sorted,
+        Cell::Head(Container::Map) => Kind::Map,
+        Cell::Expiry(_) | Cell::Cleared { .. } => return None,
+    })
+}
