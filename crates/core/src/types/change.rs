@@ -121,7 +121,8 @@ impl Change {
     /// Whether `state` has a value that the change's read didn't see. Another insertion's head of the same type doesn't
     /// count, unless the change would remove it.
     fn misses_value(&self, state: &ObjectState, cell: &Cell, wall: WallTime) -> bool {
-        let is_other = |entry: &&Entry| !self.keeps_rank || entry.cell != *cell;
+        let clears = self.edits.contains(&Edit::Clear(None));
+        let is_other = |entry: &&Entry| clears || entry.cell != *cell;
         let entries = state.entries().iter().filter(|entry| entry.cell.is_value()).filter(is_other);
         let siblings = state.siblings().iter().filter(|sibling| sibling.live(wall).is_some());
         let mut dots = entries.map(|entry| entry.dot).chain(siblings.map(|sibling| sibling.dot));

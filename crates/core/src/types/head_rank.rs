@@ -17,7 +17,7 @@ pub(super) const LOWEST: Stamp = Stamp::from_bits(1);
 /// additional write per second.
 const MAX_LAG: Duration = Duration::from_secs(1);
 
-/// The rank of a head's entry. Older releases and replacements don't set `since`, and rank by their stamp.
+/// The rank of a head's entry. Older releases don't set `since`, and rank by their stamp.
 pub(super) fn of(entry: &Entry) -> Stamp {
     if entry.since == Stamp::default() { entry.stamp } else { entry.since }
 }

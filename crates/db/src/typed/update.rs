@@ -172,7 +172,7 @@ impl<'a> Updater<'a> {
             let state = written_row(&ack);
             head_stamps = (Head::from_state(&state).floor, state.newest_stamp());
             // A higher floor shows that the write has removed a value, such as an expired one.
-            has_changed = !keeps_rank || head_stamps.0 > object.head.floor;
+            has_changed = is_replace || !keeps_rank || head_stamps.0 > object.head.floor;
             unconfirmed_head = keeps_rank.then_some(state);
             outcome.ack = Some(ack);
         } else if outcome.before.is_none() {
@@ -250,7 +250,7 @@ impl<'a> Updater<'a> {
     fn collection_head_change(&self, object: &TypedObject<'_>, container: Container) -> Change {
         let mut change = self.head_change(object);
         let is_replace = matches!(self.update, Update::Set(_));
-        change.keeps_rank = !is_replace && self.db.node.view().all_upgraded;
+        change.keeps_rank = self.db.node.view().all_upgraded;
         // Clear only a live value. The minting replica removes an expired one itself, and keeps its siblings.
         let old = object.head.live(self.db.now());
         let is_retyped = old.is_some_and(|old| old.kind() != self.update.kind());

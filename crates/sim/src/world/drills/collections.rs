@@ -97,11 +97,12 @@ fn failed_insertion_does_not_hide_concurrent_put() {
         (vec![], member("new", true), r#"["new"]"#),
         (vec![member("old", true)], member("new", true), r#"["new"]"#),
         (vec![field("old")], field("new"), r#"{"field":"new"}"#),
+        (vec![], Update::Set(Document::Set(["new".into()].into())), r#"["new"]"#),
         (vec![member("old", true), member("old", false)], field("new"), r#"{"field":"new"}"#),
     ];
     let with_puts = |case| (1..=3).map(move |puts| (case, puts));
     let key_of = |index: usize| key("redis.0", format!("key{index}"));
-    // The update has a read quorum on the majority's side. On the other it is blind, and can't change the type.
+    // The update has a read quorum on the majority's side. On the other it is blind, and can't replace the value.
     for (put_node, update_node, cases) in [(2, 0, &cases[..]), (0, 2, &cases[..3])] {
         let runs: Vec<_> = cases.iter().flat_map(with_puts).collect();
         run_drill(3, 1, |drill| {
