@@ -2,7 +2,7 @@
 //!
 //! An insertion writes the head before its members, and may fail in between. An empty collection would then hide an
 //! acknowledged write. So that first write removes nothing and keeps the head's rank. A third one *confirms* the head: it
-//! raises the rank to the `since` of a member that was written, removes an earlier type, and settles the expiry.
+//! raises the rank to the `since` of a member that was written, and removes an earlier type.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::row::Row;
 use crate::object::{Cell, ConflictRule, Container, Entry, ObjectState, Writer};
 use crate::time::Stamp;
 
-/// The rank of a new collection, which loses to every other value. It also marks that collection's expiry.
+/// The rank of a new collection, which loses to every other value.
 pub(super) const LOWEST: Stamp = Stamp::from_bits(1);
 /// With last-write-wins, how far a head's rank may trail its newest member. A busy collection thus needs only one
 /// additional write per second.
@@ -22,9 +22,19 @@ pub(super) fn of(entry: &Entry) -> Stamp {
     if entry.since == Stamp::default() { entry.stamp } else { entry.since }
 }
 
-/// Whether the entry is the head or the expiry of a collection that was never confirmed.
-pub(super) fn is_provisional(entry: &Entry) -> bool {
-    matches!(entry.cell, Cell::Head(_) | Cell::Expiry(_)) && entry.since == LOWEST
+/// Whether the row has a head of this type that was confirmed once, although another value may have won over it.
+pub fn was_confirmed(head: &ObjectState, container: Container) -> bool {
+    head.entries().iter().any(|entry| entry.cell == Cell::Head(container) && of(entry) != LOWEST)
+}
+
+/// The `since` of an expiry that applies only to a collection of this type, so that a failed insertion doesn't expire a
+/// concurrent value of another type.
+pub(super) const fn expiry_scope(container: Container) -> Stamp {
+    Stamp::from_bits(match container {
+        Container::Set => 1,
+        Container::Sorted => 2,
+        Container::Map => 3,
+    })
 }
 
 /// Whether the entry is a head whose rank no member above the floor has raised. It yields to any other type.

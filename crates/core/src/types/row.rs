@@ -199,7 +199,7 @@ pub(crate) fn counter_base(state: &ObjectState) -> Option<(&Sibling, Amount)> {
     let is_counting = state.entries().iter().any(|entry| matches!(entry.cell, Cell::Count(_)));
     let sole_sibling =
         || state.visible(WallTime::default()).single_value().map(|(sibling, _)| sibling);
-    let is_after_expiry = |sibling: &Sibling| matches!(newest_expiry(state, false), Some((expiry_stamp, Some(expires_at))) if sibling.stamp > expiry_stamp && sibling.stamp.wall() >= expires_at);
+    let is_after_expiry = |sibling: &Sibling| matches!(newest_expiry(state, None), Some((expiry_stamp, Some(expires_at))) if sibling.stamp > expiry_stamp && sibling.stamp.wall() >= expires_at);
     let values = state
         .siblings()
         .iter()
@@ -213,11 +213,14 @@ pub(crate) fn counter_base(state: &ObjectState) -> Option<(&Sibling, Amount)> {
     Some((sibling, Amount::parse(&sibling.live(WallTime::default())?.bytes)?))
 }
 
-/// The stamp and time of the newest expiry entry. A provisional expiry applies only to a provisional value, so that a
-/// failed insertion doesn't expire a concurrent write.
-fn newest_expiry(state: &ObjectState, is_provisional: bool) -> Option<(Stamp, Option<WallTime>)> {
+/// The stamp and time of the newest expiry entry that applies to a value of this container type.
+fn newest_expiry(
+    state: &ObjectState,
+    container: Option<Container>,
+) -> Option<(Stamp, Option<WallTime>)> {
+    let scopes = [Some(Stamp::default()), container.map(head_rank::expiry_scope)];
     let expiries = state.entries().iter().filter_map(|entry| match entry.cell {
-        Cell::Expiry(at) if is_provisional || !head_rank::is_provisional(entry) => {
+        Cell::Expiry(at) if scopes.contains(&Some(entry.since)) => {
             Some((entry.stamp, entry.dot, at))
         }
         _ => None,
@@ -245,8 +248,8 @@ impl Head {
         }
         let (row, base) = (Row::new(state, None), counter_base(state));
         let value = row.value(base.map(|(_, number)| number));
-        let is_provisional = row.live_entries().all(head_rank::is_provisional);
-        let expires_at = match (&value, newest_expiry(state, is_provisional)) {
+        let container = value.as_ref().and_then(|value| value.kind().container());
+        let expires_at = match (&value, newest_expiry(state, container)) {
             (Some(_), Some((_, at))) => at,
             (Some(Document::Counter(_)), None) => {
                 base.and_then(|(sibling, _)| sibling.live(WallTime::default())?.metadata.expires_at)

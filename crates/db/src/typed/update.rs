@@ -11,14 +11,14 @@
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use stator_core::object::{Amount, Cell, Container, ObjectKey, ObjectState};
+use stator_core::object::{Amount, Cell, Container, Entry, ObjectKey, ObjectState};
 use stator_core::protocol::request::{
     GetResponse, NewValue, Outcome, Precedence, PutResponse, RequestError,
 };
 use stator_core::time::{Stamp, WallTime};
 use stator_core::types::{
     Change, Document, Edit, Head, Seen, TypeError, Update, check_tallies, member_rank,
-    member_value, rank_to_confirm,
+    member_value, rank_to_confirm, was_confirmed,
 };
 
 use super::{BATCH_SIZE, MAX_ATTEMPTS, ROW_STEPS, TypedObject, read_rows};
@@ -142,7 +142,6 @@ impl<'a> Updater<'a> {
         // A replace raises the floor, which removes all old members, so their rows need not be read.
         let (mut object, rows) =
             self.read(container, if is_replace { &[] } else { &names }).await?;
-        let old_container = object.head.container(self.db.now());
         if !is_replace && (!self.allows_plain || object.head.live(self.db.now()).is_some()) {
             object = object.require_kind(update.kind()).await?;
         }
@@ -157,22 +156,21 @@ impl<'a> Updater<'a> {
         let mut outcome = UpdateOutcome { before, after: None, ack: None };
         let mut head_stamps = (object.head.floor, Stamp::default());
         let (mut unconfirmed_head, mut has_changed) = (None, false);
-        // An emptied collection keeps its head, so the head's write doesn't count as a creation.
-        let needs_expiry = adds_data
-            && !is_replace
-            && old_container == Some(container)
-            && outcome.before.is_none()
-            && self.expires_at.is_some()
-            && object.head.expires_at.is_none()
-            && object.is_empty_collection().await == Ok(true);
         if adds_data {
             let change = self.collection_head_change(&object, container);
             let keeps_rank = change.keeps_rank;
             let ack = put(self.db, self.key.clone(), change).await?;
             let state = written_row(&ack);
             head_stamps = (Head::from_state(&state).floor, state.newest_stamp());
-            // A higher floor shows that the write has removed a value, such as an expired one.
-            has_changed = is_replace || !keeps_rank || head_stamps.0 > object.head.floor;
+            // A higher floor shows that the write has removed a value, such as an expired one. A new expiry also
+            // applies to the members of other updates.
+            let sets_expiry = |entry: &Entry| {
+                matches!(entry.cell, Cell::Expiry(_)) && entry.stamp == head_stamps.1
+            };
+            has_changed = is_replace
+                || !keeps_rank
+                || head_stamps.0 > object.head.floor
+                || state.entries().iter().any(sets_expiry);
             unconfirmed_head = keeps_rank.then_some(state);
             outcome.ack = Some(ack);
         } else if outcome.before.is_none() {
@@ -203,12 +201,6 @@ impl<'a> Updater<'a> {
         if let Some(head) = unconfirmed_head {
             let seen = Seen { state: head, ..object.reply.seen() };
             self.confirm_head(seen, container, rank).await.map_err(Error::after_write)?;
-        }
-        if needs_expiry {
-            match expire(self.db, self.key, self.expires_at).await {
-                Ok(_) | Err(Error::NotFound) => {}
-                Err(error) => return Err(error.after_write()),
-            }
         }
         if after.is_empty()
             && object.head.expires_at.is_some()
@@ -254,7 +246,9 @@ impl<'a> Updater<'a> {
         // Clear only a live value. The minting replica removes an expired one itself, and keeps its siblings.
         let old = object.head.live(self.db.now());
         let is_retyped = old.is_some_and(|old| old.kind() != self.update.kind());
-        if is_replace || is_retyped && !change.keeps_rank {
+        // The confirmation normally removes the old type. But members that once lost to it must not return.
+        let must_clear = || !change.keeps_rank || was_confirmed(&object.reply.state, container);
+        if is_replace || is_retyped && must_clear() {
             change.edits.push(Edit::Clear(None));
         }
         change.edits.push(Edit::Write(None, Cell::Head(container)));
@@ -272,8 +266,7 @@ impl<'a> Updater<'a> {
             return Ok(());
         };
         let edits = vec![Edit::ConfirmHead(container, rank)];
-        let change =
-            Change { seen: Some(head), expires_at: self.expires_at, edits, ..Change::default() };
+        let change = Change { seen: Some(head), edits, ..Change::default() };
         let reply = put(self.db, self.key.clone(), change.clone()).await;
         self.retry_if_refused(self.key, &change, reply).await.map(drop)
     }

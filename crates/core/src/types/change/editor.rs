@@ -164,9 +164,10 @@ impl Editor<'_, '_> {
                 wrong_type
             });
         }
-        if is_head && current.is_none() && !has_plain && self.change.expires_at.is_some() {
+        if let (true, Cell::Head(container)) = (self.change.keeps_rank, &cell) {
+            self.write_collection_expiry(*container);
+        } else if is_head && current.is_none() && !has_plain && self.change.expires_at.is_some() {
             let dot = (self.minter.next_dot)();
-            let since = if self.change.keeps_rank { head_rank::LOWEST } else { since };
             self.add(dot, since, None, Cell::Expiry(self.change.expires_at));
         }
         let cell = match (cell, current) {
@@ -213,6 +214,29 @@ impl Editor<'_, '_> {
         Ok(())
     }
 
+    /// Writes the expiry of a collection, if this insertion creates it.
+    fn write_collection_expiry(&mut self, container: Container) {
+        let head = Head::from_state(self.state);
+        let mut cells = self.state.entries().iter().map(|entry| &entry.cell);
+        let is_needed = if head.value == Some(Document::empty(container)) {
+            // A head that was rewritten during a delete survives it, but its expiry doesn't.
+            let is_leftover = |entry: &Entry| {
+                entry.since != head_rank::LOWEST && head_rank::is_unconfirmed(entry, head.floor)
+            };
+            self.change.expires_at.is_some()
+                && !cells.any(|cell| matches!(cell, Cell::Expiry(_)))
+                && self.row().live_entries().all(is_leftover)
+        } else {
+            // The expiry of an earlier type must not apply to this one.
+            self.change.expires_at.is_some()
+                || cells.any(|cell| matches!(cell, Cell::Expiry(Some(_))))
+        };
+        if is_needed {
+            let (dot, scope) = ((self.minter.next_dot)(), head_rank::expiry_scope(container));
+            self.add(dot, scope, None, Cell::Expiry(self.change.expires_at));
+        }
+    }
+
     /// Whether the writer has checked the row's values: a plain one, or a collection that it found empty. A collection that
     /// is about to expire may instead have looked expired.
     fn is_checked_by_writer(&self, cell: &Cell) -> bool {
@@ -224,27 +248,19 @@ impl Editor<'_, '_> {
     pub(super) fn confirm_head(&mut self, container: Container, mut rank: Stamp) {
         let previous = self.state.take_entries(|entry| entry.cell == Cell::Head(container));
         let Some(old_rank) = previous.iter().map(head_rank::of).max() else { return };
-        let (change, is_new) = (self.change, old_rank == head_rank::LOWEST);
-        let is_expiry = |entry: &Entry| matches!(entry.cell, Cell::Expiry(_));
+        let (change, written_at) = (self.change, previous.iter().map(|entry| entry.stamp).max());
         let old_types = self.state.take_entries(|entry| {
-            matches!(entry.cell, Cell::Head(_)) && change.has_seen(entry.dot)
+            matches!(entry.cell, Cell::Head(_))
+                && change.has_seen(entry.dot)
+                && Some(entry.stamp) < written_at
         });
-        let old_type_rank = old_types.iter().map(head_rank::of).max().filter(|_| is_new);
-        let is_retyped = old_type_rank.is_some();
-        if let Some(floor) = old_type_rank {
-            // The old type then yields if a concurrent insertion rewrites its head and fails. A higher floor could
-            // delete members of the new type.
+        // A floor deletes the old type's members. It would also delete those of a collection that is not new.
+        if let Some(floor) = old_types.iter().map(|entry| entry.stamp).max()
+            && old_rank == head_rank::LOWEST
+        {
             let markers = self.state.take_entries(|entry| entry.cell.is_marker());
             self.add_marker(None, markers, floor);
             rank = rank.max(floor.next());
-        }
-        self.state.take_entries(|entry| {
-            is_expiry(entry)
-                && (head_rank::is_provisional(entry) || is_retyped && change.has_seen(entry.dot))
-        });
-        if is_new && change.expires_at.is_some() && !self.state.entries().iter().any(is_expiry) {
-            let dot = (self.minter.next_dot)();
-            self.add(dot, Stamp::default(), None, Cell::Expiry(change.expires_at));
         }
         let dot = (self.minter.next_dot)();
         self.add(dot, rank.max(old_rank), None, Cell::Head(container));

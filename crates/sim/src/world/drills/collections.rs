@@ -224,26 +224,64 @@ fn emptied_set_does_not_hide_concurrent_map_of_tallies() {
     });
 }
 
-/// A new collection has its own expiry, whatever an emptied or failed one has left behind.
 #[test]
-fn new_collection_has_its_own_expiry() {
+fn new_collection_has_the_expiry_of_its_creator() {
     run_drill(3, 1, |drill| {
-        let soon = Expiry::At(drill.in_seconds(60));
-        let [failed, refilled, retyped] =
-            ["failed", "refilled", "retyped"].map(|name| key("default", name));
-        assert!(update_until_failure(drill, 0, &failed, member("a", true), soon, 1).is_err());
-        drill.update(0, &failed, member("b", true), Expiry::Never);
-        for (key, next) in [(&refilled, member("b", true)), (&retyped, field("b"))] {
+        let soon = Expiry::At(drill.in_seconds(200));
+        let [replaced, retyped, deleted] =
+            ["replaced", "retyped", "deleted"].map(|name| key("default", name));
+        for key in [&replaced, &retyped, &deleted] {
             drill.update(0, key, member("a", true), Expiry::Never);
-            drill.update(0, key, member("a", false), Expiry::Never);
-            drill.update(0, key, next, soon);
-            assert_ne!(drill.get(1, key).as_deref(), Ok(""));
         }
+        // Another insertion confirms the head of a replacement.
+        let replacement = Update::Set(Document::Set(["b".into()].into()));
+        assert!(update_until_failure(drill, 0, &replaced, replacement, soon, 2).is_err());
+        drill.update(0, &replaced, member("c", true), Expiry::Never);
+
+        drill.update(0, &retyped, member("a", false), Expiry::Never);
+        drill.update(0, &retyped, field("b"), soon);
+
+        // A head survives a concurrent delete.
+        drill.split(&[2], 30);
+        drill.wait(15);
+        assert!(
+            update_until_failure(drill, 2, &deleted, member("b", true), Expiry::Never, 1).is_err()
+        );
+        drill.write(0, &deleted, Mutation::Delete).expect("deleted");
         drill.wait(90);
-        for (key, expected) in [(failed, r#"["b"]"#), (refilled, ""), (retyped, "")] {
-            assert_eq!(drill.get(1, &key).as_deref(), Ok(expected));
+        drill.update(0, &deleted, member("c", true), soon);
+
+        for exists in [true, false] {
+            for key in [&replaced, &retyped, &deleted] {
+                assert_eq!(drill.get(1, key).map(|text| !text.is_empty()), Ok(exists), "{key:?}");
+            }
+            drill.wait(120);
         }
     });
+}
+
+#[test]
+fn members_of_losing_type_do_not_return() {
+    // A further insertion removes the losing head.
+    for inserts_again in [false, true] {
+        run_drill(3, 1, |drill| {
+            let key = key("default", "key");
+            drill.split(&[2], 30);
+            drill.wait(15);
+            drill.update(0, &key, field("wins"), Expiry::Never);
+            assert_eq!(
+                update_until_failure(drill, 2, &key, member("lost", true), Expiry::Never, 3),
+                Ok(())
+            );
+            drill.wait(90);
+            if inserts_again {
+                drill.update(0, &key, field("again"), Expiry::Never);
+            }
+            drill.update(0, &key, Update::Fields([("field".into(), None)].into()), Expiry::Never);
+            drill.update(0, &key, member("new", true), Expiry::Never);
+            assert_eq!(drill.get(1, &key).as_deref(), Ok(r#"["new"]"#));
+        });
+    }
 }
 
 /// The head's write removes the expired value, which a concurrent renewal might have saved.
