@@ -30,7 +30,7 @@ use std::time::Duration;
 pub use change::{Change, Edit, Minter, Seen, without_expired};
 pub use compact::{compact_row, is_past_retention, retention_end, without_deleted};
 pub use document::{Document, Kind, Tally, TypeError, Update, parse_score};
-pub use head_rank::{member_rank, rank_to_confirm, was_confirmed};
+pub use head_rank::{has_rival_heads, member_rank, rank_to_confirm, was_confirmed};
 pub(crate) use row::counter_base;
 pub use row::{Head, member_value};
 pub(crate) use runs::{created_at as counter_created_at, deleted as deleted_runs};

@@ -8,7 +8,7 @@ use stator_core::protocol::request::{
 };
 use stator_core::strong::{Change, Condition, Refusal, Revision, Write};
 use stator_core::time::WallTime;
-use stator_core::types::{Head, Kind, TypeError, Update};
+use stator_core::types::{Head, Kind, TypeError, Update, has_rival_heads};
 
 use crate::typed::{self, TypedObject};
 use crate::{
@@ -22,6 +22,8 @@ pub struct Lookup {
     /// omitted.
     pub value: Option<Value>,
     seen: Seen,
+    /// Whether the key has the heads of two types, so that an empty collection may hide the other's members.
+    has_two_types: bool,
     _reservation: Option<RequestBudget>,
 }
 
@@ -34,7 +36,8 @@ enum Seen {
 
 impl Lookup {
     /// The result for an invalid key, which can't exist.
-    pub const MISSING: Self = Self { value: None, seen: Seen::Plain(None), _reservation: None };
+    pub const MISSING: Self =
+        Self { value: None, seen: Seen::Plain(None), has_two_types: false, _reservation: None };
 
     pub fn expires_at(&self) -> Option<WallTime> {
         self.value.as_ref()?.metadata.expires_at
@@ -52,8 +55,10 @@ impl Db<'_> {
         self.check_quorum(key)?;
         let scope = self.budget.scope();
         let db = self.with_budget(&scope);
+        let mut has_two_types = false;
         let (value, seen) = match db.read(|| self.read_operation(key, true)).await? {
             Response::Get(reply) if is_typed(&reply.state) => {
+                has_two_types = has_rival_heads(&reply.state);
                 Box::pin(db.find_typed(key, *reply)).await?
             }
             Response::Get(mut reply) => {
@@ -68,7 +73,7 @@ impl Db<'_> {
             }
             _ => return Err(Error::UnexpectedResponse),
         };
-        Ok(Lookup { value, seen, _reservation: Some(scope) })
+        Ok(Lookup { value, seen, has_two_types, _reservation: Some(scope) })
     }
 
     /// Reads a key's value without the context needed to write it back. Its memory stays reserved until the
@@ -150,6 +155,10 @@ impl Db<'_> {
             return self.write_if(&key, Condition::Exists, Change::Delete).await;
         }
         match self.find(&key).await? {
+            // An interrupted change of type may have left members, which the next insertion would reveal.
+            Lookup { value: None, has_two_types: true, .. } => {
+                self.delete(key, None).await.map(|_| false)
+            }
             Lookup { value: None, .. } => Ok(false),
             // This also deletes a newer value that the read has missed.
             Lookup { seen: Seen::Plain(context), .. } => {

@@ -27,6 +27,13 @@ pub fn was_confirmed(head: &ObjectState, container: Container) -> bool {
     head.entries().iter().any(|entry| entry.cell == Cell::Head(container) && of(entry) != LOWEST)
 }
 
+/// Whether the row has the heads of several types.
+pub fn has_rival_heads(head: &ObjectState) -> bool {
+    let cells = head.entries().iter().map(|entry| &entry.cell);
+    let mut heads = cells.filter(|cell| matches!(cell, Cell::Head(_)));
+    heads.next().is_some_and(|first| heads.any(|other| other != first))
+}
+
 /// The `since` of an expiry that applies only to a collection of this type, so that a failed insertion doesn't expire a
 /// concurrent value of another type.
 pub(super) const fn expiry_scope(container: Container) -> Stamp {
@@ -60,13 +67,12 @@ pub fn rank_to_confirm(
     container: Container,
     member_rank: Stamp,
 ) -> Option<Stamp> {
-    let heads = || head.entries().iter().filter(|entry| matches!(entry.cell, Cell::Head(_)));
-    let is_own = |entry: &&Entry| entry.cell == Cell::Head(container);
-    let entry = heads().filter(is_own).max_by_key(|entry| of(entry))?;
+    let entries = head.entries().iter().filter(|entry| entry.cell == Cell::Head(container));
+    let entry = entries.max_by_key(|entry| of(entry))?;
     let is_stale = head.rule() == ConflictRule::LastWriteWins
         && of(entry).wall().after(MAX_LAG) < member_rank.wall();
     let floor = Head::from_state(head).floor;
-    (is_stale || is_unconfirmed(entry, floor) || !heads().all(|entry| is_own(&entry)))
+    (is_stale || is_unconfirmed(entry, floor) || has_rival_heads(head))
         .then(|| member_rank.max(floor.max(LOWEST).next()))
 }
 

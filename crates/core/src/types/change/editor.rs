@@ -69,7 +69,12 @@ impl Editor<'_, '_> {
         if has_expired {
             self.remove_expired(&head);
         } else if head.value.is_none() {
-            self.state.take_entries(|entry| matches!(entry.cell, Cell::Expiry(_)));
+            // A collection that a put outranks may still be confirmed, and then needs its expiry.
+            let has_head = self.state.has_collection_head();
+            self.state.take_entries(|entry| {
+                matches!(entry.cell, Cell::Expiry(_))
+                    && (entry.since == Stamp::default() || !has_head)
+            });
         }
         self.state.drop_tombstones();
         Ok(())

@@ -183,9 +183,9 @@ fn failed_change_of_type_keeps_concurrent_members() {
                 drill.split(&nodes[2..], 60);
                 drill.wait(15);
                 for node in [nodes[0], nodes[2]] {
-                    earlier
-                        .iter()
-                        .for_each(|old| drill.update(node, &key, old.clone(), Expiry::Never));
+                    for old in earlier {
+                        drill.update(node, &key, old.clone(), Expiry::Never);
+                    }
                 }
                 drill.update(nodes[0], &key, member("kept", true), Expiry::Never);
                 for update in failing {
@@ -282,6 +282,21 @@ fn members_of_losing_type_do_not_return() {
             assert_eq!(drill.get(1, &key).as_deref(), Ok(r#"["new"]"#));
         });
     }
+}
+
+#[test]
+fn delete_removes_members_of_interrupted_change_of_type() {
+    run_drill(3, 1, |drill| {
+        let key = key("redis.0", "key");
+        drill.update(0, &key, field("old"), Expiry::Never);
+        drill.update(0, &key, Update::Fields([("field".into(), None)].into()), Expiry::Never);
+        let result = update_until_failure(drill, 0, &key, member("hidden", true), Expiry::Never, 2);
+        assert_eq!(result, Err(Outcome::Indeterminate));
+        let name = key.clone();
+        assert_eq!(drill.call(0, async |db| db.remove(name).await), Ok(false));
+        drill.update(0, &key, member("new", true), Expiry::Never);
+        assert_eq!(drill.get(1, &key).as_deref(), Ok(r#"["new"]"#));
+    });
 }
 
 /// The head's write removes the expired value, which a concurrent renewal might have saved.
