@@ -234,6 +234,9 @@ impl Db<'_> {
         }
         let (document, expiry) =
             (self.parse_document(&value).await?, value.metadata.expires_at.into());
+        if let Some(context) = &context {
+            typed::check_put_kind(self, &key, context, document.kind()).await?;
+        }
         let Some(container) = document.kind().container().filter(|_| context.is_some()) else {
             let outcome = self.update(&key, &Update::Set(document), expiry).await?;
             return outcome.ack.ok_or(Error::UnexpectedResponse);

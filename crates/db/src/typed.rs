@@ -21,7 +21,7 @@ use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::types::{Document, Head, Kind, Rank, Score, ScoreRange, TypeError, member_value};
 
 pub use self::update::UpdateOutcome;
-pub(crate) use self::update::{expire, insert_as_sibling, put, retry, update};
+pub(crate) use self::update::{check_put_kind, expire, insert_as_sibling, put, retry, update};
 use crate::budget::NESTED_BYTES;
 use crate::{Db, Error, MEMBER_BYTES, json};
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::Head;
 use super::row::Row;
-use crate::object::{Cell, ConflictRule, Container, Entry, ObjectState, Writer};
+use crate::object::{Cell, ConflictRule, Container, Entry, ObjectState, Sibling, Writer};
 use crate::time::Stamp;
 
 /// The rank of a new collection, which loses to every other value.
@@ -20,6 +20,11 @@ const MAX_LAG: Duration = Duration::from_secs(1);
 /// The rank of a head's entry. Older releases don't set `since`, and rank by their stamp.
 pub(super) fn of(entry: &Entry) -> Stamp {
     if entry.since == Stamp::default() { entry.stamp } else { entry.since }
+}
+
+/// With last-write-wins, whether a plain value wins over this head. One that had expired when the head was written doesn't.
+pub(super) fn loses_to(head: &Entry, put: &Sibling) -> bool {
+    of(head) <= put.stamp && put.live(head.stamp.wall()).is_some()
 }
 
 /// Whether the row has a head of this type that was confirmed once, although another value may have won over it.

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::{Document, head_rank};
+use crate::object::context::Context;
+use crate::object::visible::{has_same_value, rank};
 use crate::object::{
     Amount, Cell, ConflictRule, Container, Content, CounterStep, Entry, ObjectState, Sibling,
     Sketch, Writer,
@@ -16,8 +18,8 @@ pub(super) struct Row<'a> {
     entries: &'a [Entry],
     /// For a member's row: entries whose `since` is at most this stamp were deleted with the whole object.
     floor: Option<Stamp>,
-    /// With last-write-wins, the stamp of the plain value. It outranks a head with a lower [`head_rank`].
-    put_stamp: Option<Stamp>,
+    /// With last-write-wins, the plain value.
+    put: Option<&'a Sibling>,
     /// With last-write-wins, the stamp of the plain value or tombstone.
     overwritten_up_to: Stamp,
     /// The last step of each run that a delete has seen.
@@ -43,10 +45,9 @@ impl<'a> Row<'a> {
                 _ => {}
             }
         }
-        let is_put = state.siblings().iter().any(|sibling| sibling.content != Content::Tombstone);
-        let put_stamp = state.overwritten_up_to().filter(|_| is_put);
+        let put = state.siblings().first().filter(|_| state.rule() == ConflictRule::LastWriteWins);
         let overwritten_up_to = state.overwritten_up_to().unwrap_or_default();
-        Self { entries: state.entries(), floor, put_stamp, overwritten_up_to, cleared }
+        Self { entries: state.entries(), floor, put, overwritten_up_to, cleared }
     }
 
     /// The newest stamp that a delete of this slot has seen.
@@ -71,7 +72,7 @@ impl<'a> Row<'a> {
             && self.floor.is_none_or(|floor| entry.since > floor)
             && match &entry.cell {
                 Cell::Count(step) => !is_cleared(step),
-                Cell::Head(_) => Some(head_rank::of(entry)) > self.put_stamp,
+                Cell::Head(_) => !self.put.is_some_and(|put| head_rank::loses_to(entry, put)),
                 _ => true,
             }
     }
@@ -199,11 +200,9 @@ pub(crate) fn counter_base(state: &ObjectState) -> Option<(&Sibling, Amount)> {
     let is_counting = state.entries().iter().any(|entry| matches!(entry.cell, Cell::Count(_)));
     let sole_sibling =
         || state.visible(WallTime::default()).single_value().map(|(sibling, _)| sibling);
-    let is_after_expiry = |sibling: &Sibling| matches!(newest_expiry(state, None), Some((expiry_stamp, Some(expires_at))) if sibling.stamp > expiry_stamp && sibling.stamp.wall() >= expires_at);
-    let values = state
-        .siblings()
-        .iter()
-        .filter(|sibling| sibling.content != Content::Tombstone && !is_after_expiry(sibling));
+    let values = state.siblings().iter().filter(|sibling| {
+        sibling.content != Content::Tombstone && !is_after_expiry(state, sibling)
+    });
     let keeps_siblings = state.rule() == ConflictRule::Siblings;
     let sibling = if is_counting && keeps_siblings {
         values.min_by_key(|sibling| (sibling.stamp, sibling.dot))
@@ -211,6 +210,20 @@ pub(crate) fn counter_base(state: &ObjectState) -> Option<(&Sibling, Amount)> {
         sole_sibling()
     }?;
     Some((sibling, Amount::parse(&sibling.live(WallTime::default())?.bytes)?))
+}
+
+/// Whether the sibling was written after the row's counter had expired.
+fn is_after_expiry(state: &ObjectState, sibling: &Sibling) -> bool {
+    let Some((expiry_stamp, Some(expires_at))) = newest_expiry(state, None) else { return false };
+    sibling.stamp > expiry_stamp && sibling.stamp.wall() >= expires_at
+}
+
+/// The siblings that readers saw as one value before a counter began to add to it.
+fn base_siblings(state: &ObjectState) -> impl Iterator<Item = &Sibling> + Clone {
+    let base = counter_base(state).and_then(|(base, _)| base.live(WallTime::default()));
+    state.siblings().iter().filter(move |sibling| {
+        base.is_some_and(|base| has_same_value(sibling, base)) && !is_after_expiry(state, sibling)
+    })
 }
 
 /// The stamp and time of the newest expiry entry that applies to a value of this container type.
@@ -246,17 +259,29 @@ impl Head {
                 ..Self::default()
             };
         }
-        let (row, base) = (Row::new(state, None), counter_base(state));
-        let value = row.value(base.map(|(_, number)| number));
+        let row = Row::new(state, None);
+        let value = row.value(counter_base(state).map(|(_, number)| number));
         let container = value.as_ref().and_then(|value| value.kind().container());
         let expires_at = match (&value, newest_expiry(state, container)) {
             (Some(_), Some((_, at))) => at,
             (Some(Document::Counter(_)), None) => {
-                base.and_then(|(sibling, _)| sibling.live(WallTime::default())?.metadata.expires_at)
+                let last = base_siblings(state).max_by_key(|sibling| rank(sibling));
+                last.and_then(|sibling| sibling.live(WallTime::default())?.metadata.expires_at)
             }
             _ => None,
         };
         Self { value, expires_at, floor: row.head_floor() }
+    }
+
+    /// The head that a delete with this context would leave.
+    pub fn after_delete(state: &ObjectState, context: &Context) -> Self {
+        if state.rule() == ConflictRule::LastWriteWins {
+            return Self::default();
+        }
+        let mut state = state.clone();
+        state.take_entries(|entry| context.covers(entry.dot) && !entry.cell.is_marker());
+        let head = Self::from_state(&state);
+        Self { floor: head.floor.max(context.stamp), ..head }
     }
 
     /// Whether the row has a typed or plain value, even an expired one. Increments cancelled by a delete
@@ -277,11 +302,11 @@ impl Head {
         &self,
         state: &'a ObjectState,
     ) -> impl Iterator<Item = &'a Sibling> {
-        let base_value =
-            counter_base(state).filter(|_| matches!(self.value, Some(Document::Counter(_))));
+        let base = matches!(self.value, Some(Document::Counter(_))).then(|| base_siblings(state));
         let is_outranked = self.value.is_some() && state.rule() == ConflictRule::LastWriteWins;
-        let is_base =
-            move |sibling: &Sibling| base_value.is_some_and(|(base, _)| base.dot == sibling.dot);
+        let is_base = move |sibling: &Sibling| {
+            base.clone().is_some_and(|mut base| base.any(|base| base.dot == sibling.dot))
+        };
         state.siblings().iter().filter(move |sibling| !is_outranked && !is_base(sibling))
     }
 

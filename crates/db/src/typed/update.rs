@@ -11,18 +11,19 @@
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use stator_core::object::context::SealedContext;
 use stator_core::object::{Amount, Cell, Container, Entry, ObjectKey, ObjectState};
 use stator_core::protocol::request::{
     GetResponse, NewValue, Outcome, Precedence, PutResponse, RequestError,
 };
 use stator_core::time::{Stamp, WallTime};
 use stator_core::types::{
-    Change, Document, Edit, Head, Seen, TypeError, Update, check_tallies, member_rank,
+    Change, Document, Edit, Head, Kind, Seen, TypeError, Update, check_tallies, member_rank,
     member_value, rank_to_confirm, was_confirmed,
 };
 
 use super::{BATCH_SIZE, MAX_ATTEMPTS, ROW_STEPS, TypedObject, read_rows};
-use crate::{Db, Error, MEMBER_BYTES};
+use crate::{Db, Error, Expiry, MEMBER_BYTES};
 
 /// The result of an update. For a set or map, `before` and `after` contain only the members that the update
 /// touches.
@@ -68,6 +69,27 @@ pub(crate) async fn insert_as_sibling(
 ) -> Result<UpdateOutcome, Error> {
     let updater = Updater { db, key, update, expires_at, allows_plain: true };
     retry(|| updater.update_members(container)).await
+}
+
+/// Refuses a put of another type than the data that was written since its context was read, because the two can't merge.
+pub(crate) async fn check_put_kind(
+    db: &Db<'_>,
+    key: &ObjectKey,
+    context: &SealedContext,
+    kind: Kind,
+) -> Result<(), Error> {
+    // The delete reports a malformed context.
+    let Some(context) = context.parse_unverified() else { return Ok(()) };
+    let (mut object, _) = read_or_assume_unwritten(db, key, Container::Map, &[], true).await?;
+    object.head = Head::after_delete(&object.reply.state, &context);
+    let found = object.head.live(db.now()).map(Document::kind);
+    let has_members = |kind: Kind| kind.container().is_some();
+    let conflicts =
+        found.is_some_and(|found| found != kind && (has_members(found) || has_members(kind)));
+    if conflicts && !object.is_empty_collection().await? {
+        return Err(TypeError::WrongType { found, asked: kind }.into());
+    }
+    Ok(())
 }
 
 /// Sets a typed object's expiry. Fails with [`Error::NotFound`] if the object no longer exists when the
@@ -157,8 +179,14 @@ impl<'a> Updater<'a> {
         let mut head_stamps = (object.head.floor, Stamp::default());
         let (mut unconfirmed_head, mut has_changed) = (None, false);
         if adds_data {
-            let change = self.collection_head_change(&object, container);
+            let mut change = self.collection_head_change(&object, container);
             let keeps_rank = change.keeps_rank;
+            let resets_expiry = keeps_rank
+                && outcome.before.is_none()
+                && self.refills_with_new_expiry(&object).await;
+            if resets_expiry {
+                change.edits.insert(0, Edit::Write(None, Cell::Expiry(self.expires_at)));
+            }
             let ack = put(self.db, self.key.clone(), change).await?;
             let state = written_row(&ack);
             head_stamps = (Head::from_state(&state).floor, state.newest_stamp());
@@ -168,6 +196,7 @@ impl<'a> Updater<'a> {
                 matches!(entry.cell, Cell::Expiry(_)) && entry.stamp == head_stamps.1
             };
             has_changed = is_replace
+                || resets_expiry
                 || !keeps_rank
                 || head_stamps.0 > object.head.floor
                 || state.entries().iter().any(sets_expiry);
@@ -213,21 +242,24 @@ impl<'a> Updater<'a> {
         Ok(UpdateOutcome { after: Some(after).filter(|after| !after.is_empty()), ..outcome })
     }
 
-    /// Reads the head and the members in `names`. A blind update treats all of them as never written.
     async fn read(
         &self,
         container: Container,
         names: &[Bytes],
     ) -> Result<(TypedObject<'a>, Vec<GetResponse>), Error> {
-        let may_be_blind = is_add_only(self.update) && self.db.is_sloppy(self.key.bucket());
-        let db = if may_be_blind { self.db.first_attempt() } else { self.db.clone() };
-        let (head, rows) = match read_rows(&db, self.key, container, names).await {
-            Err(error) if may_be_blind && error.is_unavailable() => {
-                (GetResponse::unwritten(), Vec::new())
-            }
-            result => result?,
-        };
-        Ok((TypedObject::new(self.db, self.key, head), rows))
+        read_or_assume_unwritten(self.db, self.key, container, names, is_add_only(self.update))
+            .await
+    }
+
+    /// Whether the insertion refills an emptied collection of its own type, and needs another expiry than that has. Without
+    /// a time to live, the last removal has already reset it, which saves the check for members.
+    async fn refills_with_new_expiry(&self, object: &TypedObject<'_>) -> bool {
+        let bucket_expiry = self.db.expires_at(self.key.bucket(), Expiry::Default);
+        !matches!(self.update, Update::Set(_))
+            && self.expires_at.or(bucket_expiry).is_some()
+            && self.expires_at != object.head.expires_at
+            && object.head.container(self.db.now()) == self.update.kind().container()
+            && object.is_empty_collection().await == Ok(true)
     }
 
     fn check_tallies(&self, change: &Change, since: WallTime) -> Result<(), TypeError> {
@@ -326,6 +358,26 @@ impl<'a> Updater<'a> {
         let seen = Some(Seen { generation, ..self.db.get_row(key.clone()).await?.seen() });
         put(self.db, key.clone(), Change { seen, ..change.clone() }).await
     }
+}
+
+/// Reads the head and the members in `names`. If `allows_blind` is set and sloppy quorums reach too few replicas, treats all of
+/// them as never written.
+async fn read_or_assume_unwritten<'a>(
+    db: &'a Db<'a>,
+    key: &'a ObjectKey,
+    container: Container,
+    names: &[Bytes],
+    allows_blind: bool,
+) -> Result<(TypedObject<'a>, Vec<GetResponse>), Error> {
+    let may_be_blind = allows_blind && db.is_sloppy(key.bucket());
+    let reader = if may_be_blind { db.first_attempt() } else { db.clone() };
+    let (head, rows) = match read_rows(&reader, key, container, names).await {
+        Err(error) if may_be_blind && error.is_unavailable() => {
+            (GetResponse::unwritten(), Vec::new())
+        }
+        result => result?,
+    };
+    Ok((TypedObject::new(db, key, head), rows))
 }
 
 /// Whether an update can be applied without a read. A removal can't, since it affects only observed members.

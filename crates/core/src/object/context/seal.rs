@@ -81,6 +81,13 @@ impl SealedContext {
             Repr::Deferred(unsealed) => unsealed.seal(),
         }
     }
+
+    /// Parses the context without verifying it. The result may justify a refusal, but never a write.
+    pub fn parse_unverified(&self) -> Option<Context> {
+        let bytes = self.to_bytes();
+        let has_payload = bytes.len() >= HEADER_LEN + MAC_LEN && bytes[0] == FORMAT;
+        has_payload.then(|| parse(bytes.slice(HEADER_LEN..bytes.len() - MAC_LEN)))?
+    }
 }
 
 impl PartialEq for SealedContext {
@@ -165,8 +172,7 @@ impl Sealer {
         }) {
             return Err(ContextError::Forged);
         }
-        let payload = bytes.slice(HEADER_LEN..bytes.len() - MAC_LEN);
-        parse(payload).ok_or(ContextError::Malformed)
+        sealed.parse_unverified().ok_or(ContextError::Malformed)
     }
 }
 

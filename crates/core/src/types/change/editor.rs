@@ -66,7 +66,11 @@ impl Editor<'_, '_> {
         if self.change.retypes_unseen_value(self.state, wall) {
             return Err(TypeError::Unsure);
         }
-        if has_expired {
+        let is_last_write_wins = self.state.rule() == ConflictRule::LastWriteWins;
+        if has_expired && is_last_write_wins && self.change.keeps_rank && head.value.is_none() {
+            // A tombstone would tie with a renewal that the read missed, so it waits for the confirmation.
+            self.clear_entries(None);
+        } else if has_expired {
             self.remove_expired(&head);
         } else if head.value.is_none() {
             // A collection that a put outranks may still be confirmed, and then needs its expiry.
@@ -107,9 +111,13 @@ impl Editor<'_, '_> {
 
     pub(super) fn clear(&mut self, slot: Option<&Bytes>) {
         self.clear_entries(slot);
-        if slot.is_none()
-            && self.state.siblings().iter().any(|sibling| sibling.content != Content::Tombstone)
-        {
+        if slot.is_none() {
+            self.clear_siblings();
+        }
+    }
+
+    fn clear_siblings(&mut self) {
+        if self.state.siblings().iter().any(|sibling| sibling.content != Content::Tombstone) {
             // Stamp the tombstone just above the plain value, so that it doesn't undo concurrent writes.
             let stamp = self.state.overwritten_up_to().unwrap_or_default().next();
             let tombstone =
@@ -153,7 +161,9 @@ impl Editor<'_, '_> {
             self.state.siblings().iter().any(|sibling| sibling.live(self.minter.wall).is_some());
         let is_in_slot = |entry: &Entry| entry.slot == *slot;
         let Some(requested) = kind_of(&cell) else {
-            if current.is_some() {
+            if self.change.keeps_rank {
+                self.reset_emptied_expiry(current.and_then(|value| value.kind().container()), cell);
+            } else if current.is_some() {
                 self.state.take_entries(|entry| matches!(entry.cell, Cell::Expiry(_)));
                 self.add(dot, since, None, cell);
             }
@@ -242,6 +252,19 @@ impl Editor<'_, '_> {
         }
     }
 
+    /// Replaces the expiry of a collection that the writer found empty. Another client may have refilled and renewed it
+    /// since, so the new entry is stamped just above the writer's read, and loses to every later one.
+    fn reset_emptied_expiry(&mut self, container: Option<Container>, cell: Cell) {
+        let change = self.change;
+        let (Some(container), Some(seen)) = (container, &change.seen) else { return };
+        self.state.take_entries(|entry| {
+            matches!(entry.cell, Cell::Expiry(_)) && change.has_seen(entry.dot)
+        });
+        let (dot, stamp) = ((self.minter.next_dot)(), seen.state.newest_stamp().next());
+        let since = head_rank::expiry_scope(container);
+        self.state.add_entry(Entry { dot, stamp, since, slot: None, cell });
+    }
+
     /// Whether the writer has checked the row's values: a plain one, or a collection that it found empty. A collection that
     /// is about to expire may instead have looked expired.
     fn is_checked_by_writer(&self, cell: &Cell) -> bool {
@@ -266,6 +289,17 @@ impl Editor<'_, '_> {
             let markers = self.state.take_entries(|entry| entry.cell.is_marker());
             self.add_marker(None, markers, floor);
             rank = rank.max(floor.next());
+        }
+        // Frees an expired value that the head's write has left. The members must stay above its tombstone.
+        let is_expired = |sibling: &Sibling| {
+            change.has_seen(sibling.dot)
+                && written_at.is_some_and(|stamp| sibling.live(stamp.wall()).is_none())
+        };
+        if self.state.overwritten_up_to().is_some_and(|stamp| stamp.next() < rank)
+            && old_rank == head_rank::LOWEST
+            && self.state.siblings().iter().all(is_expired)
+        {
+            self.clear_siblings();
         }
         let dot = (self.minter.next_dot)();
         self.add(dot, rank.max(old_rank), None, Cell::Head(container));

@@ -9,16 +9,16 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use stator_core::membership::admin::AdminResult;
-use stator_core::object::ObjectKey;
+use stator_core::object::{Content, ObjectKey};
 use stator_core::protocol::request::{ClientResult, Operation, Outcome, RequestError};
 use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::ring::view::View;
 use stator_core::time::{Instant, WallTime};
 use stator_core::types::{Document, Tally, Update};
-use stator_db::{Db, Expiry, KeyLock, Mutation, Node};
+use stator_db::{Db, Expiry, KeyLock, Mutation, Node, Put, json};
 
 use super::counters::overwrite;
-use super::{Drill, SimulatedNode, add, in_field, key, run_drill};
+use super::{Drill, SimulatedNode, add, durable_object, in_field, key, run_drill};
 
 /// A node that refuses all puts after the first few.
 struct FailingNode {
@@ -308,5 +308,128 @@ fn insertion_that_removed_expired_value_is_not_refused() {
         drill.wait(2);
         let result = update_until_failure(drill, 0, &key, member("a", true), Expiry::Never, 1);
         assert_eq!(result, Err(Outcome::Indeterminate));
+    });
+}
+
+/// The insertion's side has missed the renewal, so the value looks expired there.
+#[test]
+fn failed_insertion_keeps_renewed_plain_value() {
+    run_drill(3, 1, |drill| {
+        let keys = ["failed", "succeeded"].map(|name| key("redis.0", name));
+        // A tie between two stamps is decided by the actors, so each node has a turn on either side.
+        for (renewing, inserting) in [(0, 2), (2, 0)] {
+            for key in &keys {
+                drill.set(renewing, key, "text", Expiry::At(drill.in_seconds(20)));
+            }
+            drill.wait(1);
+            drill.split(&[inserting], 40);
+            drill.wait(15);
+            for key in keys.clone() {
+                let persist = async move |db: Db<'_>| {
+                    let current = db.find(&key).await?;
+                    db.expire(key, current, None).await
+                };
+                assert_eq!(drill.call(renewing, persist), Ok(true));
+            }
+            drill.wait(10);
+            for (key, puts) in keys.iter().zip([1, 3]) {
+                let (key, node) = (key.clone(), inserting);
+                let result = drill.call_node(node, async move |node| {
+                    let node = FailingNode { node, puts_left: puts.into() };
+                    let one = Some(Level::One);
+                    let quorum = QuorumOptions { r: one, w: one, ..QuorumOptions::default() };
+                    let db = Db::new(&node, Duration::from_secs(2), 1 << 20).with_quorum(quorum);
+                    db.update(&key, &member("new", true), Expiry::Never).await.is_ok()
+                });
+                assert_eq!(result, puts == 3);
+            }
+            drill.wait(90);
+            assert_eq!(drill.get(1, &keys[0]).as_deref(), Ok("text"));
+            assert_eq!(drill.get(1, &keys[1]).as_deref(), Ok(r#"["new"]"#));
+        }
+    });
+}
+
+#[test]
+fn new_collection_frees_expired_plain_value() {
+    run_drill(3, 1, |drill| {
+        let key = key("redis.0", "key");
+        drill.set(0, &key, "text", Expiry::At(drill.in_seconds(1)));
+        drill.wait(1);
+        drill.update(0, &key, member("new", true), Expiry::Never);
+        drill.wait(1);
+        let head = durable_object(&drill.world.nodes[0].disk, &key).expect("the head is stored");
+        assert!(head.siblings().iter().all(|sibling| sibling.content == Content::Tombstone));
+        assert_eq!(drill.get(1, &key).as_deref(), Ok(r#"["new"]"#));
+    });
+}
+
+#[test]
+fn refilled_collection_has_the_expiry_of_the_refill() {
+    for bucket in ["default", "redis.0"] {
+        run_drill(3, 1, |drill| {
+            let [refilled, extended, renewed] =
+                ["refilled", "extended", "renewed"].map(|name| key(bucket, name));
+            let soon = Expiry::At(drill.in_seconds(200));
+            for key in [&refilled, &extended, &renewed] {
+                drill.update(0, key, member("a", true), Expiry::Never);
+            }
+            for key in [&refilled, &renewed] {
+                drill.update(0, key, member("a", false), Expiry::Never);
+            }
+            for key in [&refilled, &extended] {
+                drill.update(0, key, member("b", true), soon);
+            }
+            // A refill that comes second by the clock doesn't undo a renewal that it hasn't seen.
+            drill.wait(1);
+            drill.split(&[2], 30);
+            drill.wait(15);
+            drill.update(0, &renewed, member("b", true), Expiry::Never);
+            drill.write(0, &renewed, Mutation::Renew(None)).expect("renewed");
+            let name = renewed.clone();
+            let refill = async move |db: Db<'_>| {
+                let one = Some(Level::One);
+                let db =
+                    db.with_quorum(QuorumOptions { r: one, w: one, ..QuorumOptions::default() });
+                db.update(&name, &member("c", true), soon).await.map(drop)
+            };
+            drill.call(2, refill).expect("the update succeeds");
+            drill.wait(240);
+            assert_eq!(drill.get(1, &refilled).as_deref(), Ok(""));
+            assert_eq!(drill.get(1, &extended).as_deref(), Ok(r#"["a","b"]"#));
+            assert_eq!(drill.get(1, &renewed).as_deref(), Ok(r#"["b","c"]"#));
+        });
+    }
+}
+
+#[test]
+fn put_of_another_type_is_refused_if_members_are_newer_than_its_context() {
+    let named = |name: &'static str, value| Update::Fields([(name.into(), value)].into());
+    let later = || Some(Update::Set(Document::Flag(true)));
+    let set = || Document::Set(["z".into()].into());
+    // The updates after the get, the value to put, and the value that remains if the put is refused.
+    let both = Some(r#"{"field":"old","later":true}"#);
+    let cases = [
+        (vec![named("later", later())], set(), both),
+        (vec![named("later", later())], Document::Counter(7.into()), both),
+        (vec![named("later", later()), named("later", None)], set(), None),
+        (vec![], set(), None),
+    ];
+    run_drill(3, 1, |drill| {
+        for (index, (updates, document, kept)) in cases.iter().enumerate() {
+            let key = key("default", format!("key{index}"));
+            drill.update(0, &key, field("old"), Expiry::Never);
+            let name = key.clone();
+            let response = drill.call(0, async move |db| db.get(&name).await).expect("read");
+            for update in updates {
+                drill.update(0, &key, update.clone(), Expiry::Never);
+            }
+            let value = json::to_value(document, None);
+            let put = Put::new(key.clone(), response.context, value, Expiry::Never);
+            let result = drill.call(1, async |db| db.put(put).await.map(drop));
+            let expected = kept.map_or(Ok(()), |_| Err(Outcome::Refused));
+            assert_eq!(result.map_err(|error| error.outcome()), expected, "case {index}");
+            assert_eq!(drill.get(2, &key).as_deref(), Ok(kept.unwrap_or(r#"["z"]"#)));
+        }
     });
 }

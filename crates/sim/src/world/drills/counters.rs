@@ -415,3 +415,24 @@ fn repeated_first_increment_does_not_count_twice_in_restored_counter() {
         assert_eq!(drill.get(0, &reset).as_deref(), Ok("41"));
     });
 }
+
+/// Readers see equal siblings as one number, which lives as long as the last of them.
+#[test]
+fn counter_adds_to_equal_siblings_once() {
+    run_drill(3, 1, |drill| {
+        let key = key("default", "key");
+        for expiry in [Expiry::At(drill.in_seconds(10)), Expiry::Never] {
+            let value = Value { bytes: "42".into(), metadata: Metadata::default() };
+            let put = Put::new(key.clone(), None, value, expiry);
+            drill.call(0, async |db| db.put(put).await).expect("the put succeeds");
+        }
+        drill.update(0, &key, add(1), Expiry::Never);
+        for _ in 0..2 {
+            assert_eq!(drill.get(1, &key).as_deref(), Ok("43"));
+            drill.wait(120);
+        }
+        drill.write(0, &key, Mutation::Renew(Some(drill.in_seconds(1)))).expect("renewed");
+        drill.wait(2);
+        assert_eq!(drill.get(1, &key).as_deref(), Ok(""));
+    });
+}
