@@ -47,6 +47,7 @@ pub mod salvage;
 mod scrub;
 mod streaming;
 mod strong;
+mod summary;
 mod trees;
 mod write;
 
@@ -69,6 +70,7 @@ pub(crate) use rounds::MAX_BALLOT_LEAD;
 pub use rounds::{RoundRecord, Rounds, decode_entry, entry_key, may_have_collected};
 pub use scrub::ScrubProgress;
 pub use streaming::MAX_STREAM_OBJECTS;
+pub use summary::summarize;
 pub use trees::snapshot::{delete_snapshot, snapshot_rows};
 pub use write::{MAX_SIBLING_BYTES, MintError, MintedWrite, Stamps, Write};
 

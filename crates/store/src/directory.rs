@@ -57,6 +57,14 @@ pub(crate) fn write_durably(dir: &Path, name: &str, content: &[u8]) -> io::Resul
     File::open(dir)?.sync_all()
 }
 
+/// Replaces a small file, so that a crash leaves either its old or its new content.
+pub(crate) fn replace_durably(dir: &Path, name: &str, content: &[u8]) -> io::Result<()> {
+    let temporary = format!("{name}.new");
+    write_durably(dir, &temporary, content)?;
+    file_system::rename(&dir.join(temporary), &dir.join(name))?;
+    File::open(dir)?.sync_all()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

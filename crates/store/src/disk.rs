@@ -3,6 +3,8 @@
 //! These are traits so that the engine runs unchanged on a simulated disk that tears, loses and rejects
 //! writes (`disk/simulated.rs`).
 
+mod gate;
+mod read_mode;
 mod real;
 #[cfg(test)]
 mod simulated;
@@ -10,6 +12,8 @@ mod simulated;
 use std::io;
 use std::sync::Arc;
 
+pub use self::read_mode::with_priority;
+pub(crate) use self::read_mode::{read_pipelined, without_blocking};
 pub(crate) use self::real::{RealDisk, thread_sync_time};
 #[cfg(test)]
 pub(crate) use self::simulated::{Fault, SimulatedDisk};
@@ -41,7 +45,7 @@ pub(crate) trait ReadFile: Send + Sync {
     fn length(&self) -> io::Result<u64>;
 
     /// Fills the whole buffer. Fails with [`io::ErrorKind::InvalidData`] if part of the range is unreadable
-    /// or past the end of the file.
+    /// or past the end of the file, and with [`io::ErrorKind::WouldBlock`] within [`without_blocking`].
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
 
     /// Hints that a range will be read soon, so that the OS can load it in the background.

@@ -14,35 +14,46 @@
 //!
 //! An entry becomes visible only once it is durable, so a table never contains data that the log could lose.
 
+mod cleaner;
 mod maintenance;
+mod read;
 mod recovery;
 mod state;
+mod verify;
 
+use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use rustix::io::Errno;
-use stator_core::protocol::store::{
-    Batch, KeyRange, Keyspace, ScanItem, SizedKey, StoreError, StoreStats, WriteOp,
-};
+use stator_core::protocol::store::{Batch, StoreError, StoreStats};
 
+use self::cleaner::SLOWDOWN_PERCENT;
 use self::maintenance::Maintenance;
+pub(crate) use self::read::Lookup;
+pub(crate) use self::verify::VerifyCursor;
 use crate::disk::Disk;
-use crate::index::{Entries, Entry, Levels, Memtable, MergeIter, index_key, op_key};
-use crate::log::{Gap, Location, Log, LogWriter};
+use crate::index::{Entries, Entry, Levels, Memtable, index_key};
+use crate::log::{Change, Gap, Log, LogWriter};
 use crate::poison::Poison;
-use crate::salvage::next_key;
-use crate::{file_system, limits, range, record};
+use crate::{file_system, limits};
 
 /// Writes stall at this many sealed memtables, which is about 512 MiB of log with 1 KiB values.
 const MAX_SEALED_MEMTABLES: usize = 8;
 /// Writes stall at this many level 0 tables, since each one slows down every lookup.
 const MAX_L0_TABLES: usize = 24;
 
-/// Size limits for the engine's components, in bytes.
+/// Memtables and level 1 grow up to this factor with the index, since larger ones need fewer merges.
+const MAX_GROWTH: u64 = 4;
+/// The time that a write takes per MiB if the whole log is dead.
+const MAX_DELAY_PER_MIB: Duration = Duration::from_millis(500);
+const MAX_WRITE_DELAY: Duration = Duration::from_millis(100);
+
+/// Size limits for the components of a small store, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sizes {
     pub(crate) segment: u64,
@@ -55,6 +66,21 @@ pub(crate) struct Sizes {
 }
 
 impl Sizes {
+    /// The factor by which a store with these tables has outgrown the sizes.
+    fn growth(&self, tables: &Levels) -> u64 {
+        let bytes: u64 = tables.tables().map(|table| table.bytes).sum();
+        (bytes / (MAX_GROWTH * self.first_level)).clamp(1, MAX_GROWTH)
+    }
+
+    const fn grown(self, growth: u64) -> Self {
+        Self {
+            memtable: growth * self.memtable,
+            table: growth * self.table,
+            first_level: growth * self.first_level,
+            ..self
+        }
+    }
+
     fn is_full(&self, memtable: &Memtable) -> bool {
         memtable.bytes() >= self.memtable || memtable.log_bytes() >= self.log_per_memtable
     }
@@ -74,28 +100,17 @@ pub(crate) struct Engine {
     maintenance: Mutex<Maintenance>,
     /// Whether merges must keep deletions, because they shadow values in an older store.
     keeps_deletions: AtomicBool,
+    /// Set once the engine writes format 3, to the segment that was active then.
+    last_unpacked: OnceLock<u64>,
+    /// See [`Sizes::growth`].
+    growth: AtomicU64,
+    /// See [`cleaner::Cleaner::backlog_percent`].
+    backlog_percent: AtomicU64,
     /// False until the first commit, which may use the log's headroom.
     has_committed: AtomicBool,
     poison: Poison,
     /// Called between chunks of background work to throttle it.
     throttle: OnceLock<Box<dyn Fn() + Send + Sync>>,
-}
-
-/// The result of looking up a key.
-pub(crate) enum Lookup {
-    Value(Bytes),
-    Deleted,
-    /// The key has no entry, not even a deletion, so a value in an older store still applies.
-    Absent,
-}
-
-impl Lookup {
-    fn into_value(self) -> Option<Bytes> {
-        match self {
-            Self::Value(value) => Some(value),
-            Self::Deleted | Self::Absent => None,
-        }
-    }
 }
 
 /// A snapshot of the current set of memtables and tables. Readers may hold it as long as they need.
@@ -104,6 +119,8 @@ struct View {
     /// Newest first.
     sealed: Vec<Arc<Memtable>>,
     tables: Levels,
+    /// Where the flushed part of each segment ends.
+    segment_ends: Arc<BTreeMap<u64, u64>>,
 }
 
 impl View {
@@ -120,7 +137,17 @@ impl View {
     }
 
     fn with_tables(&self, tables: Levels) -> Self {
-        Self { active: Arc::clone(&self.active), sealed: self.sealed.clone(), tables }
+        let (active, segment_ends) = (Arc::clone(&self.active), Arc::clone(&self.segment_ends));
+        Self { active, sealed: self.sealed.clone(), tables, segment_ends }
+    }
+
+    /// Where the last frame of each segment ends.
+    fn segment_ends(&self) -> BTreeMap<u64, u64> {
+        let mut ends = BTreeMap::clone(&self.segment_ends);
+        for (segment, end) in self.memtables().flat_map(|memtable| memtable.segment_ends()) {
+            ends.entry(segment).and_modify(|other| *other = end.max(*other)).or_insert(end);
+        }
+        ends
     }
 
     fn memtables(&self) -> impl Iterator<Item = &Arc<Memtable>> {
@@ -139,15 +166,16 @@ impl Engine {
     /// batches may still be applied once space is available, before any later change.
     pub(crate) fn commit(&self, batches: &[Batch]) -> Result<bool, StoreError> {
         limits::check_batches(batches)?;
+        let changes = Change::from_batches(batches, self.packs());
         let mut writer = self.writer()?;
-        let is_retry = writer.pending() == Some(batches);
+        let is_retry = writer.pending() == Some(&changes);
         let is_finished = self.finish_pending(&mut writer)?;
         if is_retry || !is_finished {
             return Ok(is_finished);
         }
         let is_first = !self.has_committed.load(Ordering::Relaxed);
         let headroom = if is_first { 0 } else { self.sizes.headroom() };
-        let is_written = self.write(&mut writer, batches, headroom)?;
+        let is_written = self.write(&mut writer, &changes, headroom)?;
         self.has_committed.fetch_or(is_written, Ordering::Relaxed);
         Ok(is_written)
     }
@@ -155,38 +183,38 @@ impl Engine {
     /// Retries the frame that ran out of space, if any. Returns whether new frames can be written.
     fn finish_pending(&self, writer: &mut LogWriter) -> Result<bool, StoreError> {
         self.poison.check()?;
-        let Some(batches) = writer.pending().map(<[Batch]>::to_vec) else { return Ok(true) };
-        self.append(writer, &batches)
+        let Some(changes) = writer.pending().map(<[Change]>::to_vec) else { return Ok(true) };
+        self.append(writer, &changes)
     }
 
     fn write(
         &self,
         writer: &mut LogWriter,
-        batches: &[Batch],
+        changes: &[Change],
         headroom: u64,
     ) -> Result<bool, StoreError> {
         self.poison.check()?;
-        if batches.iter().all(Batch::is_empty) {
+        if changes.is_empty() {
             return Ok(true);
         }
-        match writer.reserve(batches, headroom) {
+        match writer.reserve(changes, headroom) {
             Err(error) if is_full(&error) => return Ok(false),
             result => result.map_err(|error| self.handle_io_error("the log", &error))?,
         }
-        self.append(writer, batches)
+        self.append(writer, changes)
     }
 
     /// Writes a frame into reserved space. A copy-on-write file system may still run out of space.
-    fn append(&self, writer: &mut LogWriter, batches: &[Batch]) -> Result<bool, StoreError> {
-        let locations = match writer.write(batches) {
+    fn append(&self, writer: &mut LogWriter, changes: &[Change]) -> Result<bool, StoreError> {
+        let locations = match writer.write(changes) {
             Err(error) if is_full(&error) => return Ok(false),
             result => result.map_err(|error| self.poison.set("a write to the log", error))?,
         };
         // A background thread may have hit an error that affects this write.
         self.poison.check()?;
         let view = self.view();
-        view.active.insert(locations.into_iter().zip(batches.iter().flat_map(Batch::ops)));
-        if self.sizes.is_full(&view.active) {
+        view.active.insert(locations.into_iter().zip(changes));
+        if self.grown_sizes().is_full(&view.active) {
             self.seal_active(writer);
         }
         Ok(true)
@@ -204,190 +232,56 @@ impl Engine {
         self.update_view(|view| View {
             active: Memtable::new(view.active.number + 1, writer.segment()),
             sealed: view.memtables().cloned().collect(),
-            tables: view.tables.clone(),
+            ..view.with_tables(view.tables.clone())
         });
     }
 
     /// Writes only the values whose keys have no entry, not even a deletion. Returns `false` if the disk is
     /// full.
     pub(crate) fn commit_if_absent(&self, batch: &Batch) -> Result<bool, StoreError> {
+        let changes = Change::from_batches(std::slice::from_ref(batch), self.packs());
         // Freeze the tables, so that they can be searched without holding the writer lock.
         let _guard = self.lock_maintenance();
         let view = self.view();
-        let mut absent_ops = Vec::new();
-        for op in batch.ops() {
+        let (mut absent, key) =
+            (Vec::new(), |change: &Change| index_key(change.keyspace, &change.key));
+        for change in changes {
             let existing =
-                view.get(&op_key(op)).map_err(|error| self.handle_io_error("a read", &error))?;
-            absent_ops.extend(existing.is_none().then_some(op));
+                view.get(&key(&change)).map_err(|error| self.handle_io_error("a read", &error))?;
+            absent.extend(existing.is_none().then_some(change));
         }
         let mut writer = self.writer()?;
         if !self.finish_pending(&mut writer)? {
             return Ok(false);
         }
         let view = self.view();
-        let absent_ops =
-            absent_ops.into_iter().filter(|op| view.get_from_memtables(&op_key(op)).is_none());
-        self.write(&mut writer, &[absent_ops.cloned().collect()], self.sizes.headroom())
+        absent.retain(|change| view.get_from_memtables(&key(change)).is_none());
+        self.write(&mut writer, &absent, self.sizes.headroom())
     }
 
-    pub(crate) fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.lookup(keyspace, key).map(Lookup::into_value)
-    }
-
-    pub(crate) fn lookup(&self, keyspace: Keyspace, key: &[u8]) -> Result<Lookup, StoreError> {
-        limits::check_key(key)?;
-        let index_key = index_key(keyspace, key);
-        let mut last_location = None;
-        loop {
-            let entry =
-                self.view().get(&index_key).map_err(|error| read_error(keyspace, key, &error))?;
-            let location = match entry {
-                None => return Ok(Lookup::Absent),
-                Some(Entry::Deleted) => return Ok(Lookup::Deleted),
-                // Copy the value, so that it doesn't keep the whole block alive.
-                Some(Entry::Value(value)) => {
-                    return Ok(Lookup::Value(Bytes::copy_from_slice(&value)));
-                }
-                Some(Entry::Location(location)) => location,
-            };
-            let result = self.value_at(location, keyspace, key);
-            match result.map_err(|error| read_error(keyspace, key, &error))? {
-                Some(value) => return Ok(Lookup::Value(value)),
-                // The cleaner may have moved the value since the index lookup, so retry. A second miss at the
-                // same location means damage.
-                None if last_location == Some(location) => {
-                    return Err(record::corrupt(keyspace, key));
-                }
-                None => last_location = Some(location),
-            }
+    /// Starts to write format 3, and to convert the log so far. The store's version file must already name that format.
+    pub(crate) fn upgrade_format(&self) {
+        if let Ok(writer) = self.writer() {
+            // A commit that was encoded before this may still begin the next segment.
+            self.last_unpacked.get_or_init(|| writer.segment() + 1);
         }
     }
 
-    /// Reads the value at `location`. Returns `None` if it is damaged or has been moved.
-    fn value_at(
-        &self,
-        location: Location,
-        keyspace: Keyspace,
-        key: &[u8],
-    ) -> io::Result<Option<Bytes>> {
-        Ok(self.log.read(location)?.and_then(|op| match op {
-            WriteOp::Put { keyspace: op_keyspace, key: op_key, value }
-                if op_keyspace == keyspace && op_key == key =>
-            {
-                Some(value)
-            }
-            _ => None,
-        }))
+    /// Whether the engine writes format 3.
+    pub(crate) fn packs(&self) -> bool {
+        self.last_unpacked.get().is_some()
     }
 
-    /// Returns up to `limit` entries of `range` in key order.
-    pub(crate) fn scan(
-        &self,
-        keyspace: Keyspace,
-        range: &KeyRange,
-        limit: usize,
-    ) -> Result<Vec<ScanItem>, StoreError> {
-        limits::check_range(range)?;
-        let (mut results, mut range) = (Vec::new(), range.clone());
-        loop {
-            let remaining = limit - results.len();
-            let entries = self.live_entries(keyspace, &range, remaining);
-            let entries = entries.map_err(|error| self.handle_io_error("a scan", &error))?;
-            let (count, last) = (entries.len(), entries.last().map(|(key, _)| key.slice(1..)));
-            // Adjacent keys are scattered across the log, so prefetch the other values while reading the
-            // first.
-            for (_, entry) in entries.iter().skip(1) {
-                if let Entry::Location(location) = entry {
-                    self.log.prefetch(*location);
-                }
-            }
-            let items = entries.into_iter();
-            results.extend(
-                items.filter_map(|(key, entry)| self.read_item(keyspace, &key[1..], entry)),
-            );
-            // Concurrent deletes may have shortened a full page. If so, read more.
-            match last {
-                Some(last) if count == remaining && results.len() < limit => {
-                    range.from = next_key(&last);
-                }
-                _ => return Ok(results),
-            }
-        }
+    fn grown_sizes(&self) -> Sizes {
+        self.sizes.grown(self.growth.load(Ordering::Relaxed))
     }
 
-    /// Reads an entry's value. Returns `None` if it was deleted concurrently.
-    fn read_item(&self, keyspace: Keyspace, key: &[u8], entry: Entry) -> Option<ScanItem> {
-        let value = match entry {
-            Entry::Value(value) => Ok(Some(Bytes::copy_from_slice(&value))),
-            Entry::Location(location) => match self.value_at(location, keyspace, key) {
-                Ok(Some(value)) => Ok(Some(value)),
-                _ => self.get(keyspace, key),
-            },
-            Entry::Deleted => Ok(None),
-        };
-        Some(ScanItem { value: value.transpose()?, key: Bytes::copy_from_slice(key) })
-    }
-
-    /// Returns the first `limit` live keys in `range`, each with its newest entry.
-    fn live_entries(
-        &self,
-        keyspace: Keyspace,
-        range: &KeyRange,
-        limit: usize,
-    ) -> io::Result<Vec<(Bytes, Entry)>> {
-        let entries = self.entries(keyspace, range)?;
-        entries.filter(|entry| !matches!(entry, Ok((_, Entry::Deleted)))).take(limit).collect()
-    }
-
-    /// The newest entry of each key in a range, deletions included.
-    fn entries(
-        &self,
-        keyspace: Keyspace,
-        range: &KeyRange,
-    ) -> io::Result<impl Iterator<Item = io::Result<(Bytes, Entry)>> + use<>> {
-        let from = index_key(keyspace, &range.from);
-        let range = KeyRange { from: from.clone(), to: index_key(keyspace, &range.to) };
-        let is_empty = range::bounds(&range).is_none();
-        let sources = if is_empty { Vec::new() } else { self.view().entries(&from) };
-        Ok(MergeIter::new(sources, drop)?.take_while(move |entry| match entry {
-            Ok((key, _)) => range.contains(key),
-            Err(_) => true,
-        }))
-    }
-
-    /// Returns the first `limit` live keys in `range`. Does not read values, so that keys with damaged values
-    /// can still be listed and removed.
-    pub(crate) fn keys(
-        &self,
-        keyspace: Keyspace,
-        range: &KeyRange,
-        limit: usize,
-    ) -> Result<Vec<SizedKey>, StoreError> {
-        limits::check_range(range)?;
-        let entries = self.live_entries(keyspace, range, limit);
-        let entries = entries.map_err(|error| self.handle_io_error("a scan", &error))?;
-        let to_sized_key = |(key, entry): (Bytes, Entry)| {
-            let bytes = match entry {
-                Entry::Value(value) => (key.len() + value.len()) as u64,
-                Entry::Location(location) => location.length.into(),
-                Entry::Deleted => 0,
-            };
-            SizedKey { key: key.slice(1..), bytes }
-        };
-        Ok(entries.into_iter().map(to_sized_key).collect())
-    }
-
-    /// Returns the first `limit` keys of `range`, including deleted ones.
-    pub(crate) fn keys_with_deleted(
-        &self,
-        keyspace: Keyspace,
-        range: &KeyRange,
-        limit: usize,
-    ) -> Result<Vec<Bytes>, StoreError> {
-        let entries = self.entries(keyspace, range).and_then(|entries| {
-            entries.take(limit).map(|entry| Ok(entry?.0.slice(1..))).collect::<io::Result<_>>()
-        });
-        entries.map_err(|error| self.handle_io_error("a scan", &error))
+    /// How long a write of this size should wait, so that the cleaner keeps up. Grows with the dead part of the log.
+    pub(crate) fn write_delay(&self, bytes: impl FnOnce() -> usize) -> Option<Duration> {
+        let excess = self.backlog_percent.load(Ordering::Relaxed).checked_sub(SLOWDOWN_PERCENT)?;
+        let fraction = excess as f64 / (100 - SLOWDOWN_PERCENT) as f64;
+        let mebibytes = bytes() as f64 / f64::from(1 << 20);
+        Some(MAX_DELAY_PER_MIB.mul_f64(fraction * mebibytes).min(MAX_WRITE_DELAY))
     }
 
     /// Sets whether merges keep all deletions. By default, a deletion is dropped once no table has an older
@@ -432,9 +326,10 @@ impl Engine {
         objects += view.memtables().map(|memtable| memtable.object_count()).sum::<u64>();
         // Space for flushing all memtables, for one merge, and for the values that the cleaner copies before
         // it frees a segment.
-        let maintenance_bytes = view.memtables().count() as u64 * self.sizes.memtable
-            + view.tables.max_merge_bytes(self.sizes.first_level)
-            + 2 * self.sizes.segment;
+        let sizes = self.grown_sizes();
+        let maintenance_bytes = view.memtables().count() as u64 * sizes.memtable
+            + view.tables.max_merge_bytes(sizes.first_level)
+            + 2 * self.log.largest_segment_bytes();
         StoreStats {
             disk_bytes,
             approximate_objects: objects,
@@ -488,6 +383,7 @@ impl Engine {
     /// error poisons the store, since the disk may have lost earlier writes.
     fn handle_io_error(&self, operation: &str, error: &io::Error) -> StoreError {
         match error.kind() {
+            io::ErrorKind::WouldBlock => StoreError::Cold,
             _ if is_full(error) => {
                 StoreError::Engine(format!("no space left for {operation}: {error}"))
             }
@@ -504,13 +400,6 @@ impl Engine {
 fn is_full(error: &io::Error) -> bool {
     file_system::is_full(error)
         || matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
-}
-
-fn read_error(keyspace: Keyspace, key: &[u8], error: &io::Error) -> StoreError {
-    match error.kind() {
-        io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => record::corrupt(keyspace, key),
-        _ => StoreError::Engine(error.to_string()),
-    }
 }
 
 #[cfg(test)]

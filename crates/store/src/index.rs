@@ -20,12 +20,14 @@ mod table;
 use std::io;
 
 use bytes::Bytes;
-use stator_core::protocol::store::{Keyspace, WriteOp};
+use stator_core::protocol::store::{Keyspace, RowSummary};
 
 pub(crate) use self::levels::Levels;
 pub(crate) use self::memtable::Memtable;
 pub(crate) use self::merge::MergeIter;
-pub(crate) use self::table::{Table, TableWriter, name as table_name, number as table_number};
+pub(crate) use self::table::{
+    Table, TableFormat, TableWriter, name as table_name, number as table_number,
+};
 use crate::keyspaces;
 use crate::log::Location;
 
@@ -33,9 +35,18 @@ use crate::log::Location;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Entry {
     Value(Bytes),
-    Location(Location),
+    Location(Location, Option<RowSummary>),
     /// A tombstone, kept as long as any table has an older entry for the key.
     Deleted,
+}
+
+impl Entry {
+    pub(crate) const fn location(&self) -> Option<Location> {
+        match self {
+            Self::Location(location, _) => Some(*location),
+            Self::Value(_) | Self::Deleted => None,
+        }
+    }
 }
 
 /// An iterator over entries in key order.
@@ -44,15 +55,6 @@ pub(crate) type Entries = Box<dyn Iterator<Item = io::Result<(Bytes, Entry)>> + 
 /// Prefixes `key` with its keyspace, so that each keyspace is contiguous in the index.
 pub(crate) fn index_key(keyspace: Keyspace, key: &[u8]) -> Bytes {
     [&[keyspaces::number(keyspace)], key].concat().into()
-}
-
-/// The index key that `op` modifies.
-pub(crate) fn op_key(op: &WriteOp) -> Bytes {
-    match op {
-        WriteOp::Put { keyspace, key, .. } | WriteOp::Delete { keyspace, key } => {
-            index_key(*keyspace, key)
-        }
-    }
 }
 
 /// Whether an entry adds an object to the store.

@@ -15,6 +15,7 @@
 //!
 //! A single thread commits. A second thread may prepare segments concurrently, and any thread may read.
 
+mod change;
 mod end_mark;
 mod format;
 mod replay;
@@ -24,16 +25,20 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use stator_core::protocol::store::{Batch, Keyspace, WriteOp};
+use stator_core::protocol::store::Keyspace;
 
+pub(crate) use self::change::{Change, Content};
 #[cfg(test)]
 pub(crate) use self::end_mark::NAME as END_MARK;
 use self::end_mark::{EndMark, EndMarkWriter};
 use self::format::{Frame, SegmentId};
-use self::replay::{Apply, Replay};
+use self::replay::{Apply, LoadedFrame, Replay};
 pub(crate) use self::segments::name as segment_name;
 use self::segments::{Segment, Segments};
 use crate::disk::Disk;
+
+/// Sequential reads take about this many bytes at a time.
+const CHUNK_BYTES: u64 = 1 << 20;
 
 /// The location of a record in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,6 +89,14 @@ pub(crate) struct DamagedValue {
     pub(crate) key: Bytes,
 }
 
+/// The contents of consecutive frames.
+pub(crate) struct Frames {
+    pub(crate) changes: Vec<(Location, Change)>,
+    pub(crate) damaged: Vec<DamagedValue>,
+    /// Where the next frame begins.
+    pub(crate) next: Position,
+}
+
 /// The log's segments, shared between threads.
 pub(crate) struct Log {
     id: u64,
@@ -103,7 +116,7 @@ pub(crate) struct LogWriter {
     first_frame: u64,
     buffer: Vec<u8>,
     /// The changes of a frame whose write has failed.
-    pending: Option<Vec<Batch>>,
+    pending: Option<Vec<Change>>,
     end_mark: EndMarkWriter,
 }
 
@@ -193,7 +206,7 @@ impl Log {
     }
 
     /// Reads the change at `location`. Returns `None` if it is damaged or its segment was freed.
-    pub(crate) fn read(&self, location: Location) -> io::Result<Option<WriteOp>> {
+    pub(crate) fn read(&self, location: Location) -> io::Result<Option<Change>> {
         let Some(file) = self.segments.get(location.segment) else { return Ok(None) };
         let mut bytes = vec![0; location.length as usize];
         match file.read_at(&mut bytes, location.offset) {
@@ -211,32 +224,38 @@ impl Log {
         }
     }
 
-    /// Reads all changes in a segment whose last frame ends at `end`. Returns `None` if any is damaged.
-    pub(crate) fn records(
-        &self,
-        segment: u64,
-        end: u64,
-    ) -> io::Result<Option<Vec<(Location, WriteOp)>>> {
-        let Some(file) = self.segments.get(segment) else { return Ok(None) };
-        let mut bytes = vec![0; end as usize];
-        match file.read_at(&mut bytes, 0) {
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => return Ok(None),
-            result => result?,
-        }
-        let (bytes, segment_id) = (Bytes::from(bytes), self.segment_id(segment));
-        let (mut records, mut offset) = (Vec::new(), 0);
-        while offset < bytes.len() {
-            let Some(frame) = Frame::read(&bytes[offset..], segment_id) else { return Ok(None) };
-            for record in &frame.records {
-                let (start, length) = (offset + record.start, record.len() as u32);
-                let decoded =
-                    format::read_record(&bytes.slice(start..offset + record.end), segment_id);
-                let Some(Ok(op)) = decoded else { return Ok(None) };
-                records.push((Location { segment, offset: start as u64, length }, op));
+    /// Reads the next frames of a segment whose last frame ends at `end`. Returns `None` if the first one's keys are
+    /// unreadable, or the segment was freed.
+    pub(crate) fn read_frames(&self, from: Position, end: u64) -> io::Result<Option<Frames>> {
+        let Some(file) = self.segments.get(from.segment) else { return Ok(None) };
+        let remaining = end.saturating_sub(from.offset);
+        let mut bytes = vec![0; remaining.min(CHUNK_BYTES) as usize];
+        let result = file.read_at(&mut bytes, from.offset).and_then(|()| {
+            let (read, claimed) = (bytes.len(), format::claimed_frame_len(&bytes).unwrap_or(0));
+            if claimed <= read || claimed as u64 > remaining {
+                return Ok(());
             }
-            offset += frame.length();
+            bytes.resize(claimed, 0);
+            file.read_at(&mut bytes[read..], from.offset + read as u64)
+        });
+        match result.as_ref().map_err(io::Error::kind) {
+            Err(io::ErrorKind::InvalidData | io::ErrorKind::NotFound) => return Ok(None),
+            _ => result?,
         }
-        Ok(Some(records))
+        let (bytes, segment_id) = (Bytes::from(bytes), self.segment_id(from.segment));
+        let mut frames = Frames { changes: Vec::new(), damaged: Vec::new(), next: from };
+        let mut offset = 0;
+        while let Some(frame) = Frame::read(&bytes[offset..], segment_id) {
+            let loaded = LoadedFrame::new(&frame, &bytes, from.offset, offset, segment_id);
+            (frames.next, offset) = (loaded.end(), offset + frame.length());
+            for (location, change) in loaded.changes {
+                match change {
+                    Ok(change) => frames.changes.push((location, change)),
+                    Err(value) => frames.damaged.push(value),
+                }
+            }
+        }
+        Ok((offset > 0 || remaining == 0).then_some(frames))
     }
 
     /// The numbers of all segments.
@@ -252,6 +271,11 @@ impl Log {
     /// The log's disk usage in bytes, excluding spare segments.
     pub(crate) fn used_bytes(&self) -> u64 {
         self.segments.used_bytes()
+    }
+
+    /// The size that the log's regular segments may have by now.
+    pub(crate) fn largest_segment_bytes(&self) -> u64 {
+        self.segments.largest_size()
     }
 
     /// Whether [`Self::prepare`] has something to do.
@@ -270,9 +294,9 @@ impl Log {
 }
 
 impl LogWriter {
-    /// Reserves space for `batches` plus `headroom` bytes. Can be retried if the disk is full.
-    pub(crate) fn reserve(&mut self, batches: &[Batch], headroom: u64) -> io::Result<()> {
-        let length = format::frame_len(batches.iter().flat_map(Batch::ops)) as u64;
+    /// Reserves space for `changes` plus `headroom` bytes. Can be retried if the disk is full.
+    pub(crate) fn reserve(&mut self, changes: &[Change], headroom: u64) -> io::Result<()> {
+        let length = format::frame_len(changes) as u64;
         if self.offset > 0 && self.offset + length > self.segment.capacity {
             self.log.segments.on_segment_full(self.next_frame - self.first_frame, self.offset);
             (self.segment, self.offset, self.first_frame) =
@@ -287,30 +311,30 @@ impl LogWriter {
         Ok(())
     }
 
-    /// The batches of a failed write. Any part of their frame may be on disk, and the end mark may cover it,
+    /// The changes of a failed write. Any part of their frame may be on disk, and the end mark may cover it,
     /// so only the same bytes may be written at that position.
-    pub(crate) fn pending(&self) -> Option<&[Batch]> {
+    pub(crate) fn pending(&self) -> Option<&[Change]> {
         self.pending.as_deref()
     }
 
     /// Atomically makes all changes durable. Returns their locations, in the same order.
-    pub(crate) fn write(&mut self, batches: &[Batch]) -> io::Result<Vec<Location>> {
+    pub(crate) fn write(&mut self, changes: &[Change]) -> io::Result<Vec<Location>> {
         assert!(
-            self.pending().is_none_or(|pending| pending == batches),
+            self.pending().is_none_or(|pending| pending == changes),
             "only the same frame may overwrite a failed one"
         );
-        let result = self.write_frame(batches);
-        self.pending = result.is_err().then(|| batches.to_vec());
+        let result = self.write_frame(changes);
+        self.pending = result.is_err().then(|| changes.to_vec());
         result
     }
 
-    fn write_frame(&mut self, batches: &[Batch]) -> io::Result<Vec<Location>> {
-        let ops = batches.iter().flat_map(Batch::ops);
+    fn write_frame(&mut self, changes: &[Change]) -> io::Result<Vec<Location>> {
         let segment_id = self.log.segment_id(self.segment.number);
         self.buffer.clear();
         // Release the memory used by an earlier oversized frame.
         self.buffer.shrink_to(self.log.segment_bytes as usize);
-        let mut offsets = format::write_frame(&mut self.buffer, segment_id, self.next_frame, ops);
+        let mut offsets =
+            format::write_frame(&mut self.buffer, segment_id, self.next_frame, changes);
         assert!(
             self.offset + self.buffer.len() as u64 <= self.segment.capacity,
             "space is reserved before a frame is written"

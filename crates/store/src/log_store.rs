@@ -4,6 +4,7 @@
 //! store/version   the engine and format version
 //! store/lock      held while the store is open
 //! store/suspect   present if the store must be checked before use; holds the reason
+//! store/scrub     how far the files have been verified
 //! store/data/     N.log, N.table, N.state, log-end
 //! ```
 //!
@@ -26,14 +27,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rustix::process::{Resource, getrlimit};
 use stator_core::protocol::store::{
-    Batch, KeyRange, Keyspace, ReadStore, ScanItem, SizedKey, Store, StoreError, StoreStats,
+    Batch, FilteredPage, KeyRange, Keyspace, ReadStore, ScanItem, SizedKey, Store, StoreError,
+    StoreStats, Summarized, ValueFilter, VerifyStep,
 };
 
 use self::threads::Threads;
-use crate::directory::{OpenError, lock, suspect, write_durably};
+use crate::directory::{OpenError, lock, replace_durably, suspect, write_durably};
 use crate::disk::{self, Disk, RealDisk};
-use crate::engine::{Engine, Sizes};
+use crate::engine::{Engine, Sizes, VerifyCursor};
 use crate::salvage::next_key;
 use crate::{TornTail, file_system, limits, record};
 
@@ -46,16 +49,23 @@ const SIZES: Sizes = Sizes {
     first_level: 64 * MIB,
 };
 
-/// The maximum number of files open for reading. Many systems limit a process to 1,024 descriptors, and
-/// connections need most of them.
-const MAX_OPEN_FILES: usize = 128;
 /// The maximum size of one commit. A larger batch is never split.
 const MAX_COMMIT_BYTES: usize = 4 << 20;
 /// The number of keys deleted per batch when dropping a range.
 const DROP_BATCH_KEYS: usize = 1024;
 
 pub(crate) const VERSION_FILE: &str = "version";
+/// The format of a new store, which the previous release can open.
 pub(crate) const FORMAT: &[u8] = b"STA\x02";
+/// Format 3 adds summaries and compression. Its files may still have data of format 2.
+const PACKED_FORMAT: &[u8] = b"STA\x03";
+pub(crate) const VERIFY_CURSOR_FILE: &str = "scrub";
+
+/// How many files a store keeps open for reading. Connections need most of the process's descriptors.
+pub fn max_open_files() -> u64 {
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    (limit / 8).min(4096).max(limit / 32).clamp(16, 32_768)
+}
 
 /// A store on disk.
 pub struct LogStore {
@@ -69,6 +79,8 @@ pub struct LogStore {
     torn_tail: Option<TornTail>,
     /// The batches that the last write committed before it ran out of space.
     committed_prefix: Mutex<Vec<Batch>>,
+    /// Loaded by the first verification.
+    verify_cursor: Mutex<Option<VerifyCursor>>,
     _lock: File,
 }
 
@@ -92,8 +104,8 @@ impl LogStore {
         let io_error = |error| OpenError::from_io(dir, error);
         file_system::create_dir_all(dir).map_err(io_error)?;
         let lock = lock(dir)?;
-        ensure_version_file(dir)?;
-        let disk = RealDisk::open(dir.join("data"), MAX_OPEN_FILES).map_err(io_error)?;
+        let is_packed = ensure_version_file(dir)?;
+        let disk = RealDisk::open(dir.join("data"), max_open_files() as usize).map_err(io_error)?;
         let new_id = RandomState::new().build_hasher().finish();
         let result = Engine::open(Arc::new(disk), sizes, new_id);
         let (engine, recovery) = result.map_err(|error| OpenError::from_engine_io(dir, error))?;
@@ -108,6 +120,9 @@ impl LogStore {
             suspect::set(dir, &reason).map_err(io_error)?;
         }
         engine.set_keep_deletions(keeps_deletions);
+        if is_packed {
+            engine.upgrade_format();
+        }
         let engine = Arc::new(engine);
         let threads = Threads::start(&engine, dir).map_err(io_error)?;
         let torn_tail = recovery.torn_bytes.map(|bytes| TornTail { bytes });
@@ -121,6 +136,7 @@ impl LogStore {
             last_sync_micros,
             torn_tail,
             committed_prefix,
+            verify_cursor: Mutex::default(),
             _lock: lock,
         })
     }
@@ -129,8 +145,9 @@ impl LogStore {
     pub(crate) fn release_spare(dir: &Path, bytes: u64) -> Result<u64, OpenError> {
         let io_error = |error| OpenError::from_io(dir, error);
         let _lock = lock(dir)?;
-        let disk: Arc<dyn Disk> =
-            Arc::new(RealDisk::open(dir.join("data"), MAX_OPEN_FILES).map_err(io_error)?);
+        let disk: Arc<dyn Disk> = Arc::new(
+            RealDisk::open(dir.join("data"), max_open_files() as usize).map_err(io_error)?,
+        );
         Engine::release_spare(&disk, bytes).map_err(io_error)
     }
 
@@ -159,6 +176,8 @@ impl LogStore {
         let prefix = std::mem::take(&mut *lock_prefix());
         let mut count = if batches.starts_with(&prefix) { prefix.len() } else { 0 };
         for group in limits::group_batches(&batches[count..], MAX_COMMIT_BYTES) {
+            let bytes = || group.iter().map(Batch::bytes).sum();
+            self.engine.write_delay(bytes).into_iter().for_each(std::thread::sleep);
             self.write_with(|engine| engine.commit(group))
                 .inspect_err(|_| *lock_prefix() = batches[..count].to_vec())?;
             self.threads.record_batches(group);
@@ -174,11 +193,11 @@ impl LogStore {
 }
 
 /// Checks the version file, or creates it in a new directory. It is written first, so that no other engine
-/// treats the directory as empty.
-fn ensure_version_file(dir: &Path) -> Result<(), OpenError> {
+/// treats the directory as empty. Returns whether the store has format 3.
+fn ensure_version_file(dir: &Path) -> Result<bool, OpenError> {
     let io_error = |error| OpenError::from_io(dir, error);
     match fs::read(dir.join(VERSION_FILE)) {
-        Ok(marker) if marker == FORMAT => Ok(()),
+        Ok(marker) if marker == FORMAT || marker == PACKED_FORMAT => Ok(marker == PACKED_FORMAT),
         Ok(marker) if !marker.is_empty() => {
             let found = String::from_utf8_lossy(&marker).escape_default().to_string();
             Err(OpenError::Format { dir: dir.to_owned(), found })
@@ -188,7 +207,7 @@ fn ensure_version_file(dir: &Path) -> Result<(), OpenError> {
             let detail = format!("its file {VERSION_FILE:?} is missing or empty, but it has data");
             Err(OpenError::damaged(dir, detail))
         }
-        _ => write_durably(dir, VERSION_FILE, FORMAT).map_err(io_error),
+        _ => write_durably(dir, VERSION_FILE, FORMAT).map(|()| false).map_err(io_error),
     }
 }
 
@@ -215,6 +234,31 @@ impl ReadStore for LogStore {
         let keys = self.record_damage(self.engine.keys(keyspace, range, limit))?;
         let has_more = keys.len() == limit;
         Ok((keys, has_more))
+    }
+
+    fn get_summarized(&self, key: &[u8]) -> Result<Option<Summarized>, StoreError> {
+        self.engine.get_summarized(key)
+    }
+
+    fn scan_filtered(
+        &self,
+        range: &KeyRange,
+        limit: usize,
+        max_bytes: usize,
+        wants_value: ValueFilter<'_>,
+    ) -> Result<FilteredPage, StoreError> {
+        let keyspace = Keyspace::Objects;
+        self.record_damage(self.engine.scan_filtered(
+            keyspace,
+            range,
+            limit,
+            max_bytes,
+            wants_value,
+        ))
+    }
+
+    fn without_blocking(&self, read: &mut dyn FnMut()) -> bool {
+        disk::without_blocking(read)
     }
 }
 
@@ -262,6 +306,27 @@ impl Store for LogStore {
 
     fn reclaim(&self) {
         self.threads.reclaim();
+    }
+
+    fn upgrade_format(&self) -> Result<(), StoreError> {
+        if !self.engine.packs() {
+            replace_durably(&self.dir, VERSION_FILE, PACKED_FORMAT).map_err(|error| {
+                StoreError::Engine(format!("{VERSION_FILE:?} can't be replaced: {error}"))
+            })?;
+            self.engine.upgrade_format();
+        }
+        Ok(())
+    }
+
+    fn verify(&self) -> Result<Option<VerifyStep>, StoreError> {
+        // Losing the cursor only repeats a part of the pass, so it needs no sync and its errors don't matter.
+        let path = self.dir.join(VERIFY_CURSOR_FILE);
+        let saved = || serde_json::from_slice(&fs::read(&path).ok()?).ok();
+        let mut cursor = self.verify_cursor.lock();
+        let cursor = cursor.get_or_insert_with(|| saved().unwrap_or_default());
+        let step = self.record_damage(self.engine.verify(cursor))?;
+        let _ = serde_json::to_vec(cursor).map(|json| fs::write(&path, json));
+        Ok(Some(step))
     }
 }
 

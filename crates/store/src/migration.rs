@@ -24,7 +24,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::RwLock;
 use stator_core::protocol::store::{
-    Batch, KeyRange, Keyspace, ReadStore, ScanItem, Store, StoreError, StoreStats,
+    Batch, FilteredPage, KeyRange, Keyspace, ReadStore, ScanItem, Store, StoreError, StoreStats,
+    Summarized, ValueFilter, VerifyStep,
 };
 
 pub(crate) use self::directory::Layers;
@@ -175,6 +176,30 @@ impl ReadStore for MigratingStore {
         }
         Ok(results)
     }
+
+    fn get_summarized(&self, key: &[u8]) -> Result<Option<Summarized>, StoreError> {
+        if self.stores.old().is_none() {
+            return self.stores.new.get_summarized(key);
+        }
+        Ok(self.get(Keyspace::Objects, key)?.map(Summarized::Value))
+    }
+
+    fn scan_filtered(
+        &self,
+        range: &KeyRange,
+        limit: usize,
+        max_bytes: usize,
+        wants_value: ValueFilter<'_>,
+    ) -> Result<FilteredPage, StoreError> {
+        if self.stores.old().is_none() {
+            return self.stores.new.scan_filtered(range, limit, max_bytes, wants_value);
+        }
+        FilteredPage::unfiltered(self, range, limit, max_bytes)
+    }
+
+    fn without_blocking(&self, read: &mut dyn FnMut()) -> bool {
+        self.stores.new.without_blocking(read)
+    }
 }
 
 impl Store for MigratingStore {
@@ -223,6 +248,14 @@ impl Store for MigratingStore {
 
     fn reclaim(&self) {
         self.stores.new.reclaim();
+    }
+
+    fn upgrade_format(&self) -> Result<(), StoreError> {
+        self.stores.new.upgrade_format()
+    }
+
+    fn verify(&self) -> Result<Option<VerifyStep>, StoreError> {
+        self.stores.new.verify()
     }
 }
 

@@ -152,6 +152,16 @@ impl ObjectState {
         Ok(reader.byte()? == 1 && reader.number()? == 0)
     }
 
+    /// The number of entries in an encoded state's vector.
+    pub fn encoded_vector_len(encoded: &[u8]) -> Result<usize, DecodeError> {
+        if StrongState::is_encoded(encoded) {
+            return Ok(1);
+        }
+        let mut reader = Reader::new(encoded);
+        reader.byte()?;
+        skip_rule_and_vector(&mut reader)
+    }
+
     /// Whether an encoded state has entries.
     pub fn is_typed(encoded: &[u8]) -> bool {
         encoded.first() == Some(&TYPED_FORMAT)

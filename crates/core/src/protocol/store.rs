@@ -4,10 +4,14 @@
 //! change, so that a change and its metadata are recorded atomically. The shell has a single store writer,
 //! which commits and syncs the batches through [`Store`].
 
+mod summary;
+
 use std::time::Duration;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
+
+pub use self::summary::RowSummary;
 
 /// The separate key spaces of a store. Each is ordered by key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -34,6 +38,9 @@ impl Keyspace {
     }
 }
 
+/// An engine may store values of at least this size apart from their keys. Reading one then costs an additional disk read.
+pub const LARGE_VALUE_BYTES: usize = 512;
+
 /// The longest key that a store accepts, in bytes.
 pub const MAX_STORE_KEY: usize = crate::object::StoreKey::MAX_LEN;
 
@@ -59,21 +66,23 @@ pub struct Batch {
     ops: SmallVec<[WriteOp; 1]>,
     /// The caller's estimate of the bytes that this batch frees. An engine would need reads to compute it.
     pub freed_bytes: u64,
+    /// The summary of the first object that the batch puts, if the caller has it. An engine would need to hash the value.
+    pub summary: Option<Box<RowSummary>>,
 }
 
 impl FromIterator<WriteOp> for Batch {
     fn from_iter<I: IntoIterator<Item = WriteOp>>(ops: I) -> Self {
-        Self { ops: ops.into_iter().collect(), freed_bytes: 0 }
+        Self { ops: ops.into_iter().collect(), freed_bytes: 0, summary: None }
     }
 }
 
 impl Batch {
     pub const fn new() -> Self {
-        Self { ops: SmallVec::new_const(), freed_bytes: 0 }
+        Self { ops: SmallVec::new_const(), freed_bytes: 0, summary: None }
     }
 
     pub fn with_capacity(ops: usize) -> Self {
-        Self { ops: SmallVec::with_capacity(ops), freed_bytes: 0 }
+        Self { ops: SmallVec::with_capacity(ops), freed_bytes: 0, summary: None }
     }
 
     pub fn put(&mut self, keyspace: Keyspace, key: Bytes, value: Bytes) {
@@ -159,6 +168,60 @@ impl ScanItem {
     }
 }
 
+/// An object's value, or its summary if that saved a read.
+#[derive(Clone, Debug)]
+pub enum Summarized {
+    Value(Bytes),
+    Summary(RowSummary),
+}
+
+/// Decides from a large object's key and summary whether a scan reads its value.
+pub type ValueFilter<'a> = &'a dyn Fn(&Bytes, Option<&RowSummary>) -> bool;
+
+/// A page of objects, of which a [`ValueFilter`] may have skipped some.
+#[derive(Clone, Debug, Default)]
+pub struct FilteredPage {
+    pub items: Vec<ScanItem>,
+    pub skipped: Vec<(Bytes, Option<RowSummary>)>,
+    /// The last key, if there may be more after it.
+    pub resume_after: Option<Bytes>,
+}
+
+impl FilteredPage {
+    /// Reads a page with all its values.
+    pub fn unfiltered(
+        store: &(impl ReadStore + ?Sized),
+        range: &KeyRange,
+        limit: usize,
+        max_bytes: usize,
+    ) -> Result<Self, StoreError> {
+        let (items, has_more) = scan_bounded(store, Keyspace::Objects, range, limit, max_bytes)?;
+        let resume_after = items.last().filter(|_| has_more).map(|last| last.key.clone());
+        Ok(Self { items, skipped: Vec::new(), resume_after })
+    }
+}
+
+/// Whom a disk read serves. Background reads are admitted in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ReadPriority {
+    Client,
+    /// Repairs, moves, hints, and building trees.
+    Repair,
+    /// Expiry, collection, and the engine's cleaner.
+    Cleanup,
+    Backup,
+    Scrub,
+}
+
+/// One step of checking a store's files against their checksums.
+#[derive(Clone, Debug, Default)]
+pub struct VerifyStep {
+    /// The bytes that count towards a pass over [`StoreStats::disk_bytes`].
+    pub bytes: u64,
+    /// The objects whose current value is damaged.
+    pub damaged: Vec<Bytes>,
+}
+
 /// A key, and the approximate size of its entry.
 #[derive(Clone, Debug)]
 pub struct SizedKey {
@@ -204,6 +267,9 @@ pub enum StoreError {
     /// An earlier write or sync failed, and the store accepts no more writes.
     #[error("the store stopped after an earlier failure: {0}")]
     Poisoned(String),
+    /// The read would wait for the disk. Occurs only within [`ReadStore::without_blocking`].
+    #[error("the data is not in memory")]
+    Cold,
 }
 
 pub trait ReadStore {
@@ -230,6 +296,28 @@ pub trait ReadStore {
         let (items, has_more) = scan_bounded(self, keyspace, range, limit, PAGE_BYTES)?;
         let to_sized_key = |item: ScanItem| SizedKey { bytes: item.bytes() as u64, key: item.key };
         Ok((items.into_iter().map(to_sized_key).collect(), has_more))
+    }
+
+    /// Like [`Self::get`] for an object, but may return its summary instead. A damaged value can have an intact summary.
+    fn get_summarized(&self, key: &[u8]) -> Result<Option<Summarized>, StoreError> {
+        Ok(self.get(Keyspace::Objects, key)?.map(Summarized::Value))
+    }
+
+    /// Returns up to `limit` objects of `range`, and about `max_bytes` of their values. The engine may ignore the filter.
+    fn scan_filtered(
+        &self,
+        range: &KeyRange,
+        limit: usize,
+        max_bytes: usize,
+        _wants_value: ValueFilter<'_>,
+    ) -> Result<FilteredPage, StoreError> {
+        FilteredPage::unfiltered(self, range, limit, max_bytes)
+    }
+
+    /// Runs `read`, whose reads fail with [`StoreError::Cold`] instead of waiting for the disk. Returns whether none did.
+    fn without_blocking(&self, read: &mut dyn FnMut()) -> bool {
+        read();
+        true
     }
 }
 
@@ -332,6 +420,18 @@ pub trait Store: ReadStore + Send + Sync {
     /// Starts reclaiming the space of deleted and replaced values in the background. Called periodically
     /// while the disk is nearly full.
     fn reclaim(&self) {}
+
+    /// Starts to write the engine's newest format, which earlier releases can't open, and converts the existing data in
+    /// the background (safety rule 29).
+    fn upgrade_format(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// Checks the next part of the store's files, in a cycle that continues after a restart. Returns `None` if the engine
+    /// has no summaries, since the shards' scrub then reads every value.
+    fn verify(&self) -> Result<Option<VerifyStep>, StoreError> {
+        Ok(None)
+    }
 }
 
 impl<S: ReadStore + ?Sized> ReadStore for std::sync::Arc<S> {
@@ -355,6 +455,24 @@ impl<S: ReadStore + ?Sized> ReadStore for std::sync::Arc<S> {
         limit: usize,
     ) -> Result<(Vec<SizedKey>, bool), StoreError> {
         (**self).scan_keys(keyspace, range, limit)
+    }
+
+    fn get_summarized(&self, key: &[u8]) -> Result<Option<Summarized>, StoreError> {
+        (**self).get_summarized(key)
+    }
+
+    fn scan_filtered(
+        &self,
+        range: &KeyRange,
+        limit: usize,
+        max_bytes: usize,
+        wants_value: ValueFilter<'_>,
+    ) -> Result<FilteredPage, StoreError> {
+        (**self).scan_filtered(range, limit, max_bytes, wants_value)
+    }
+
+    fn without_blocking(&self, read: &mut dyn FnMut()) -> bool {
+        (**self).without_blocking(read)
     }
 }
 

@@ -1,49 +1,43 @@
-//! Background maintenance: flushing memtables, merging tables, and cleaning log segments that are mostly
-//! dead. One thread does all of it, step by step. Writers stall only if it falls far behind.
+//! Background maintenance: flushing memtables, merging tables, and [cleaning](super::cleaner) the log. One thread does all
+//! of it, step by step. A flush interrupts the other two, so writers stall only if merges fall far behind.
 //!
 //! Each step makes its result durable and then swaps the view. The next step frees the files that are no
 //! longer referenced. A failed step changes nothing.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use parking_lot::MutexGuard;
-use stator_core::protocol::store::{Batch, StoreError, WriteOp};
+use stator_core::protocol::store::StoreError;
 
-use super::state::{SegmentUsage, State};
+use super::cleaner::Cleaner;
+use super::state::State;
 use super::{Engine, MAX_L0_TABLES, MAX_SEALED_MEMTABLES, View};
-use crate::index::{Entry, Levels, MergeIter, Table, TableWriter, op_key, table_name};
-use crate::log::Location;
+use crate::index::{Entry, Levels, MergeIter, Table, TableFormat, TableWriter, table_name};
 
 /// The number of entries processed between throttle points: a millisecond or two of work.
 const ENTRIES_PER_CHUNK: usize = 1024;
-/// The cleaner rewrites values in batches of about this size, since each batch blocks commits.
-const CLEAN_BATCH_BYTES: usize = 256 * 1024;
-/// The log is cleaned once this percentage of it is dead. A lower threshold would rewrite more of each
-/// segment.
-const MAX_DEAD_PERCENT: u64 = 50;
-/// Cleaning is urgent once dead data exceeds twice the live data by this many segments. The slack is needed
-/// because one merge can uncover a lot of dead data at once.
-const MAX_DEAD_SEGMENTS: u64 = 64;
+/// Tables double in size with each level below this one, up to `MAX_TABLE_DOUBLINGS` times.
+const LAST_SMALL_LEVEL: usize = 2;
+const MAX_TABLE_DOUBLINGS: usize = 3;
 
 /// The state of background maintenance.
 pub(super) struct Maintenance {
     /// The contents of the current state file.
-    state: State,
+    pub(super) state: State,
     /// The number of the current state file.
     state_number: u64,
     next_table: u64,
-    /// Damaged segments, which are kept until nothing refers to them.
-    damaged_segments: BTreeSet<u64>,
+    pub(super) cleaner: Cleaner,
     /// Inputs of finished merges. Readers that hold an older view may still use them.
     obsolete_tables: Vec<Arc<Table>>,
     /// Segments that nothing refers to.
     unused_segments: Vec<u64>,
-    /// Whether older state files may still exist.
-    has_old_state: bool,
+    /// The oldest state file that may still exist, if that is known.
+    oldest_state: Option<u64>,
 }
 
 impl Maintenance {
@@ -53,42 +47,15 @@ impl Maintenance {
             state,
             state_number,
             next_table,
-            damaged_segments: BTreeSet::new(),
+            cleaner: Cleaner::default(),
             obsolete_tables: Vec::new(),
             unused_segments: Vec::new(),
-            has_old_state: true,
+            oldest_state: None,
         }
     }
 
     fn has_table(&self, table: u64) -> bool {
         self.state.levels.iter().flatten().any(|number| *number == table)
-    }
-
-    /// Returns the segment with the least live data and the end of its last frame, or `None` if too little of
-    /// the log is dead. With `force`, any segment that is over 10% dead qualifies.
-    fn segment_to_clean(&self, force: bool) -> Option<(u64, u64)> {
-        let dead_percent = |usage: &SegmentUsage| usage.dead_bytes() * 100 / usage.end.max(1);
-        let (number, usage) =
-            self.cleanable_segments().max_by_key(|(_, usage)| dead_percent(usage))?;
-        let (dead_bytes, live_bytes) = self.dead_and_live_bytes();
-        let is_due = if force {
-            dead_percent(usage) > 10
-        } else {
-            dead_bytes * 100 > (dead_bytes + live_bytes) * MAX_DEAD_PERCENT
-        };
-        is_due.then_some((*number, usage.end))
-    }
-
-    /// The segments that can be cleaned.
-    fn cleanable_segments(&self) -> impl Iterator<Item = (&u64, &SegmentUsage)> {
-        let segments = self.state.segments.range(..self.state.replay_from);
-        segments.filter(|(number, _)| !self.damaged_segments.contains(number))
-    }
-
-    /// The dead and the live bytes in all cleanable segments.
-    fn dead_and_live_bytes(&self) -> (u64, u64) {
-        let dead = self.cleanable_segments().map(|(_, usage)| usage.dead_bytes()).sum::<u64>();
-        (dead, self.cleanable_segments().map(|(_, usage)| usage.end).sum::<u64>() - dead)
     }
 }
 
@@ -97,11 +64,14 @@ const fn is_chunk_end(index: usize) -> bool {
 }
 
 impl Engine {
-    /// Runs one flush, one merge and one cleaning step. Returns whether any of them did work. With `force`,
+    /// Runs one flush, one merge and one piece of cleaning. Returns whether any of them did work. With `force`,
     /// repeated calls eventually free all reclaimable space.
     pub(crate) fn maintain(&self, force: bool) -> Result<bool, StoreError> {
+        // A merge takes much longer than a piece, so the two take turns by the segment.
+        let may_merge = || self.has_merge_backlog() || !self.lock_maintenance().cleaner.is_active();
+        let merge = || if may_merge() { self.merge(force) } else { Ok(false) };
         let steps: [&dyn Fn() -> Result<bool, StoreError>; 3] =
-            [&|| self.flush(), &|| self.merge(force), &|| self.clean(force)];
+            [&|| self.flush(), &merge, &|| self.clean(force)];
         let (mut made_progress, mut no_space_error) = (false, None);
         for step in steps {
             match step() {
@@ -116,11 +86,20 @@ impl Engine {
 
     /// Whether maintenance is so far behind that it should not be throttled.
     pub(crate) fn has_backlog(&self) -> bool {
-        let view = self.view();
-        let (dead, live) = self.lock_maintenance().dead_and_live_bytes();
-        view.sealed.len() > MAX_SEALED_MEMTABLES / 4
-            || view.tables.level0_count() > MAX_L0_TABLES / 2
-            || dead > 2 * live + MAX_DEAD_SEGMENTS * self.sizes.segment
+        self.sealed_count() > MAX_SEALED_MEMTABLES / 4
+            || self.has_merge_backlog()
+            || self.is_cleaning_urgent()
+    }
+
+    fn has_merge_backlog(&self) -> bool {
+        self.view().tables.level0_count() > MAX_L0_TABLES / 2
+    }
+
+    /// Updates the figures that writers read without the maintenance lock.
+    pub(super) fn update_pressure(&self, maintenance: &Maintenance) {
+        let percent = maintenance.cleaner.backlog_percent(&maintenance.state, self.sizes.segment);
+        self.backlog_percent.store(percent, Ordering::Relaxed);
+        self.growth.store(self.sizes.growth(&self.view().tables), Ordering::Relaxed);
     }
 
     /// Takes the maintenance lock. The set of tables can't change while it is held.
@@ -129,9 +108,11 @@ impl Engine {
     }
 
     /// Starts a step by freeing the files that are no longer referenced.
-    fn start_step(&self) -> Result<MutexGuard<'_, Maintenance>, StoreError> {
+    pub(super) fn start_step(&self) -> Result<MutexGuard<'_, Maintenance>, StoreError> {
         self.poison.check()?;
         let mut maintenance = self.lock_maintenance();
+        let last_unpacked = &mut maintenance.state.last_unpacked;
+        *last_unpacked = last_unpacked.or(self.last_unpacked.get().copied());
         let result = self.free_unused(&mut maintenance);
         result.map_err(|error| self.handle_io_error("freeing space", &error))?;
         Ok(maintenance)
@@ -140,10 +121,8 @@ impl Engine {
     /// Frees old state files, unused segments and obsolete tables. Failed removals are retried at the next
     /// step.
     fn free_unused(&self, maintenance: &mut Maintenance) -> io::Result<()> {
-        if maintenance.has_old_state {
-            State::remove_before(&*self.disk, maintenance.state_number)?;
-            maintenance.has_old_state = false;
-        }
+        State::remove_before(&*self.disk, maintenance.oldest_state, maintenance.state_number)?;
+        maintenance.oldest_state = Some(maintenance.state_number);
         while let Some(segment) = maintenance.unused_segments.last() {
             self.log.free(*segment)?;
             maintenance.unused_segments.pop();
@@ -160,7 +139,10 @@ impl Engine {
 
     /// Writes the sealed memtables to tables. Returns whether there were any.
     pub(crate) fn flush(&self) -> Result<bool, StoreError> {
-        let mut maintenance = self.start_step()?;
+        self.flush_locked(&mut *self.start_step()?)
+    }
+
+    fn flush_locked(&self, maintenance: &mut Maintenance) -> Result<bool, StoreError> {
         let view = self.view();
         let Some(newest) = view.sealed.first() else { return Ok(false) };
         let mut state = maintenance.state.clone();
@@ -169,12 +151,12 @@ impl Engine {
         let mut flush = || {
             let sources = view.sealed.iter().map(|memtable| memtable.entries(Bytes::new()));
             let entries = MergeIter::new(sources.collect(), drop)?.inspect(|entry| {
-                if let Ok((_, Entry::Location(location))) = entry {
+                if let Ok((_, Entry::Location(location, _))) = entry {
                     state.segments.entry(location.segment).or_default().live +=
                         u64::from(location.length);
                 }
             });
-            self.write_tables(&mut maintenance.next_table, entries, &[])
+            self.write_tables(maintenance, 0, entries, &[])
         };
         let tables = flush().map_err(|error| self.handle_io_error("a table", &error))?;
         for (segment, end) in view.sealed.iter().flat_map(|memtable| memtable.segment_ends()) {
@@ -184,9 +166,9 @@ impl Engine {
         let tables = view.tables.with_flushed(tables);
         let without_flushed = |view: &View, tables| {
             let newer = view.sealed.iter().filter(|memtable| memtable.number > newest.number);
-            View { active: Arc::clone(&view.active), sealed: newer.cloned().collect(), tables }
+            View { sealed: newer.cloned().collect(), ..view.with_tables(tables) }
         };
-        self.publish(&mut maintenance, state, tables, without_flushed)?;
+        self.publish(maintenance, state, tables, without_flushed)?;
         Ok(true)
     }
 
@@ -194,32 +176,33 @@ impl Engine {
     /// merging continues until no table holds overwritten or deleted entries.
     pub(crate) fn merge(&self, force: bool) -> Result<bool, StoreError> {
         let mut maintenance = self.start_step()?;
-        let view = self.view();
-        let Some(job) = view.tables.next_merge(self.sizes.first_level, force) else {
+        let Some(job) = self.view().tables.next_merge(self.grown_sizes().first_level, force) else {
             return Ok(false);
         };
-        let mut state = maintenance.state.clone();
+        let mut dead_bytes = BTreeMap::<u64, u64>::new();
         let mut merge = || {
-            let on_shadowed = |entry| {
-                if let Entry::Location(location) = entry
-                    && let Some(usage) = state.segments.get_mut(&location.segment)
-                {
-                    // The count was read from disk and may be wrong, so assert only in debug builds.
-                    debug_assert!(
-                        usage.live >= location.length.into(),
-                        "a flush counted the value"
-                    );
-                    usage.live = usage.live.saturating_sub(location.length.into());
+            let on_shadowed = |entry: Entry| {
+                if let Some(location) = entry.location() {
+                    *dead_bytes.entry(location.segment).or_default() += u64::from(location.length);
                 }
             };
             let drops_deletions =
                 job.drops_deletions && !self.keeps_deletions.load(Ordering::Acquire);
             let entries = MergeIter::new(job.entries(), on_shadowed)?
                 .filter(|entry| !(drops_deletions && matches!(entry, Ok((_, Entry::Deleted)))));
-            self.write_tables(&mut maintenance.next_table, entries, &job.split_keys)
+            self.write_tables(&mut maintenance, job.level + 1, entries, &job.split_keys)
         };
         let outputs = merge().map_err(|error| self.handle_io_error("merging tables", &error))?;
-        let tables = view.tables.with_merged(&job, outputs);
+        // Flushes may have changed the state and level 0 meanwhile.
+        let mut state = maintenance.state.clone();
+        for (segment, bytes) in dead_bytes {
+            if let Some(usage) = state.segments.get_mut(&segment) {
+                // The count was read from disk and may be wrong, so assert only in debug builds.
+                debug_assert!(usage.live >= bytes, "a flush counted the values");
+                usage.live = usage.live.saturating_sub(bytes);
+            }
+        }
+        let tables = self.view().tables.with_merged(&job, outputs);
         self.publish(&mut maintenance, state, tables, View::with_tables)?;
         maintenance.obsolete_tables.extend(job.inputs().cloned());
         Ok(true)
@@ -231,28 +214,40 @@ impl Engine {
     }
 
     /// Pauses after a chunk of work, unless writes are about to stall.
-    fn throttle(&self) {
+    pub(super) fn throttle(&self) {
         if let Some(throttle) = self.throttle.get().filter(|_| !self.is_near_stall()) {
             throttle();
         }
     }
 
-    /// Writes `entries` to as many tables as needed, starting a new table at each of `split_keys`.
+    /// Writes `entries` to as many tables of `level` as needed, starting a new table at each of `split_keys`.
     fn write_tables(
         &self,
-        next_table: &mut u64,
+        maintenance: &mut Maintenance,
+        level: usize,
         entries: impl Iterator<Item = io::Result<(Bytes, Entry)>>,
         split_keys: &[Bytes],
     ) -> io::Result<Vec<Arc<Table>>> {
-        let first_table = *next_table;
+        let doublings = level.saturating_sub(LAST_SMALL_LEVEL).min(MAX_TABLE_DOUBLINGS);
+        let (max_bytes, format) = match level {
+            _ if !self.packs() => (self.sizes.table << doublings, TableFormat::Plain),
+            0 => (self.grown_sizes().table, TableFormat::Uncompressed),
+            _ => (self.sizes.table << doublings, TableFormat::Compressed),
+        };
+        let mut numbers = Vec::new();
         let mut split_keys = split_keys.iter().peekable();
         let write = || {
-            let mut tables = Vec::new();
+            let (mut tables, mut may_flush) = (Vec::new(), true);
             let mut current: Option<TableWriter<'_>> = None;
             for (index, entry) in entries.enumerate() {
                 if is_chunk_end(index) && !self.is_near_stall() {
                     current.as_mut().map_or(Ok(()), TableWriter::sync_written)?;
                     self.throttle();
+                }
+                if is_chunk_end(index) && level > 0 && may_flush {
+                    // After a full disk, the merge may still free some space. Other errors have stopped the store.
+                    may_flush = self.flush_locked(maintenance).is_ok();
+                    self.health().map_err(io::Error::other)?;
                 }
                 let (key, entry) = entry?;
                 let mut should_split = false;
@@ -265,11 +260,12 @@ impl Engine {
                 let mut table = if let Some(table) = current.take() {
                     table
                 } else {
-                    *next_table += 1;
-                    TableWriter::create(&*self.disk, *next_table - 1)?
+                    numbers.push(maintenance.next_table);
+                    maintenance.next_table += 1;
+                    TableWriter::create(&*self.disk, maintenance.next_table - 1, format)?
                 };
                 table.push(key, &entry)?;
-                if table.bytes() >= self.sizes.table {
+                if table.bytes() >= max_bytes {
                     tables.push(Arc::new(table.finish()?));
                 } else {
                     current = Some(table);
@@ -283,14 +279,15 @@ impl Engine {
         let result = write();
         if result.is_err() {
             // Any table that can't be removed now is removed at the next start.
-            (first_table..*next_table)
-                .for_each(|number| drop(self.disk.remove(&table_name(number))));
+            for number in numbers {
+                let _ = self.disk.remove(&table_name(number));
+            }
         }
         result
     }
 
     /// Makes a step durable and visible.
-    fn publish(
+    pub(super) fn publish(
         &self,
         maintenance: &mut Maintenance,
         mut state: State,
@@ -317,70 +314,11 @@ impl Engine {
             }
             return Err(self.handle_io_error("the store's state", &error));
         }
-        (maintenance.state, maintenance.state_number, maintenance.has_old_state) =
-            (state, number, true);
+        let segment_ends = state.segment_ends();
+        (maintenance.state, maintenance.state_number) = (state, number);
         maintenance.unused_segments.append(&mut unused);
-        self.update_view(|old| build_view(old, tables));
+        self.update_view(|old| View { segment_ends, ..build_view(old, tables) });
+        self.update_pressure(maintenance);
         Ok(())
-    }
-
-    /// Frees the segment with the least live data, after appending that data to the log. Returns whether
-    /// there was a segment to clean.
-    pub(crate) fn clean(&self, force: bool) -> Result<bool, StoreError> {
-        let mut maintenance = self.start_step()?;
-        let Some((segment, end)) = maintenance.segment_to_clean(force) else {
-            return Ok(false);
-        };
-        let on_error = |error| self.handle_io_error("cleaning the log", &error);
-        let Some(records) = self.log.records(segment, end).map_err(on_error)? else {
-            maintenance.damaged_segments.insert(segment);
-            return Ok(true);
-        };
-        let (mut live_values, mut bytes) = (Vec::new(), 0);
-        for (index, (location, op)) in records.into_iter().enumerate() {
-            if is_chunk_end(index) {
-                self.throttle();
-            }
-            let entry = self.view().get(&op_key(&op)).map_err(on_error)?;
-            if entry == Some(Entry::Location(location)) {
-                bytes += location.length as usize;
-                live_values.push((location, op));
-            }
-            if bytes >= CLEAN_BATCH_BYTES {
-                self.move_values(std::mem::take(&mut live_values))?;
-                bytes = 0;
-            }
-        }
-        self.move_values(live_values)?;
-        // Tables may still refer to the segment, but newer entries shadow those references.
-        let mut state = maintenance.state.clone();
-        state.segments.get_mut(&segment).expect("the segment was chosen from this state").live = 0;
-        self.publish(&mut maintenance, state, self.view().tables.clone(), View::with_tables)?;
-        Ok(true)
-    }
-
-    /// Appends `values` to the log again, skipping any that have since been overwritten.
-    fn move_values(&self, mut values: Vec<(Location, WriteOp)>) -> Result<(), StoreError> {
-        let no_space_error =
-            || self.handle_io_error("cleaning the log", &io::ErrorKind::StorageFull.into());
-        let mut writer = self.writer()?;
-        if !self.finish_pending(&mut writer)? {
-            return Err(no_space_error());
-        }
-        let view = self.view();
-        // The caller holds the maintenance lock, so the tables are unchanged and any newer entry is in a
-        // memtable.
-        values.retain(|(location, op)| {
-            view.get_from_memtables(&op_key(op))
-                .is_none_or(|entry| entry == Entry::Location(*location))
-        });
-        let mut batch = Batch::new();
-        for (_, op) in values {
-            if let WriteOp::Put { keyspace, key, value } = op {
-                batch.put(keyspace, key, value);
-            }
-        }
-        let is_written = self.write(&mut writer, &[batch], self.sizes.headroom())?;
-        is_written.then_some(()).ok_or_else(no_space_error)
     }
 }

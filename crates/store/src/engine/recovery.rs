@@ -2,19 +2,22 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
+use std::thread;
 
 use parking_lot::{Mutex, RwLock};
-use stator_core::protocol::store::WriteOp;
 
 use super::maintenance::Maintenance;
 use super::state::State;
 use super::{Engine, Sizes, View};
 use crate::disk::Disk;
 use crate::index::{Levels, Memtable, Table, table_number};
-use crate::log::{DamagedValue, Location, Log, OpenedLog, segment_name};
+use crate::log::{Change, DamagedValue, Location, Log, OpenedLog, segment_name};
 use crate::poison::Poison;
+
+const MAX_OPEN_THREADS: usize = 16;
+const MIN_TABLES_PER_THREAD: usize = 64;
 
 /// Problems found in the log during recovery.
 #[derive(Debug)]
@@ -43,14 +46,16 @@ impl Engine {
             (1, state)
         };
         let tables = open_tables(&*disk, &state.levels)?;
+        let growth = sizes.growth(&tables);
+        let grown_sizes = sizes.grown(growth);
         let mut memtables = vec![Memtable::new(0, state.replay_from)];
         let mut damaged = Vec::new();
-        let mut apply = |location: Location, change: Result<WriteOp, DamagedValue>| {
-            if sizes.is_full(&memtables[0]) {
+        let mut apply = |location: Location, change: Result<Change, DamagedValue>| {
+            if grown_sizes.is_full(&memtables[0]) {
                 memtables.insert(0, Memtable::new(memtables.len() as u64, location.segment));
             }
             match change {
-                Ok(op) => memtables[0].insert(std::iter::once((location, &op))),
+                Ok(change) => memtables[0].insert(std::iter::once((location, &change))),
                 Err(value) => {
                     memtables[0].insert_damaged(location, &value);
                     damaged.push(value);
@@ -65,8 +70,9 @@ impl Engine {
         let missing_segment =
             state.segments.keys().find(|segment| !existing_segments.contains(segment));
         let missing_segment = missing_segment.map(|segment| segment_name(*segment));
+        let segment_ends = state.segment_ends();
         let maintenance = Maintenance::new(number, state);
-        let view = View { active: memtables.remove(0), sealed: memtables, tables };
+        let view = View { active: memtables.remove(0), sealed: memtables, tables, segment_ends };
         let engine = Self {
             disk,
             sizes,
@@ -75,10 +81,14 @@ impl Engine {
             view: RwLock::new(Arc::new(view)),
             maintenance: Mutex::new(maintenance),
             keeps_deletions: AtomicBool::new(false),
+            last_unpacked: OnceLock::new(),
+            growth: growth.into(),
+            backlog_percent: AtomicU64::new(0),
             has_committed: AtomicBool::new(false),
             poison: Poison::default(),
             throttle: OnceLock::new(),
         };
+        engine.update_pressure(&engine.lock_maintenance());
         if let Some(gap) = engine.gap() {
             // Stop maintenance too, because a flush would advance the replay position past the gap.
             engine.stop(&gap.to_string());
@@ -102,7 +112,22 @@ fn open_tables(disk: &dyn Disk, levels: &[Vec<u64>]) -> io::Result<Levels> {
             disk.remove(&name)?;
         }
     }
-    let open = |number: &u64| Table::open(disk, *number).map(Arc::new);
-    let levels = levels.iter().map(|level| level.iter().map(open).collect());
+    // Each table takes two reads, and a large store has thousands.
+    let open = |numbers: &[u64]| -> io::Result<Vec<_>> {
+        numbers.iter().map(|number| Table::open(disk, *number).map(Arc::new)).collect()
+    };
+    let levels = levels.iter().map(|level| {
+        let share = level.len().div_ceil(MAX_OPEN_THREADS).max(MIN_TABLES_PER_THREAD);
+        if level.len() <= share {
+            return open(level).map(Arc::from);
+        }
+        thread::scope(|scope| {
+            let threads: Vec<_> =
+                level.chunks(share).map(|part| scope.spawn(|| open(part))).collect();
+            let parts =
+                threads.into_iter().map(|thread| thread.join().expect("opening doesn't panic"));
+            Ok(parts.collect::<io::Result<Vec<_>>>()?.concat().into())
+        })
+    });
     Ok(Levels::new(levels.collect::<io::Result<_>>()?))
 }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +24,9 @@ pub(super) struct State {
     pub(super) levels: Vec<Vec<u64>>,
     /// Segments before `replay_from` that are still in use, and all segments that tables refer to.
     pub(super) segments: BTreeMap<u64, SegmentUsage>,
+    /// In format 3, the last segment that may have large values of format 2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) last_unpacked: Option<u64>,
 }
 
 /// The space usage of a log segment.
@@ -50,6 +54,11 @@ impl State {
         file.sync()?;
         disk.sync_dir()?;
         Ok(Some((number, state)))
+    }
+
+    /// Where the flushed part of each segment ends.
+    pub(super) fn segment_ends(&self) -> Arc<BTreeMap<u64, u64>> {
+        Arc::new(self.segments.iter().map(|(number, usage)| (*number, usage.end)).collect())
     }
 
     /// Where the replay of the log begins.
@@ -106,12 +115,23 @@ impl State {
         }
     }
 
-    /// Removes the states before `newest`.
-    pub(super) fn remove_before(disk: &dyn Disk, newest: u64) -> io::Result<()> {
-        let names = disk.list()?;
-        let old =
-            names.iter().filter(|name| parse_file_name(name).is_some_and(|number| number < newest));
-        old.into_iter().try_for_each(|name| disk.remove(name))
+    /// Removes the states before `newest`. Without `oldest`, they have to be found in the directory.
+    pub(super) fn remove_before(
+        disk: &dyn Disk,
+        oldest: Option<u64>,
+        newest: u64,
+    ) -> io::Result<()> {
+        let numbers: Vec<u64> = match oldest {
+            Some(oldest) => (oldest..newest).collect(),
+            None => disk.list()?.iter().filter_map(|name| parse_file_name(name)).collect(),
+        };
+        for number in numbers.into_iter().filter(|number| *number < newest) {
+            match disk.remove(&file_name(number)) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(())
     }
 }
 

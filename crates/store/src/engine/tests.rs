@@ -1,17 +1,22 @@
 //! The whole engine on a simulated disk: crashes, failed calls and full disks between any two steps.
 
 mod faults;
+mod format;
 mod full_disk;
+mod space;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Buf;
+use stator_core::protocol::store::{KeyRange, Keyspace, WriteOp};
 use stator_core::random::Random;
 
 use super::recovery::RecoveryReport;
 use super::*;
 use crate::disk::{Fault, RealDisk, SimulatedDisk};
+use crate::record;
+use crate::salvage::next_key;
 
 /// The number of crashes to simulate, unless `STATOR_STORE_CRASHES` is set.
 const CRASHES: u32 = 200;
@@ -47,7 +52,10 @@ fn random_batches(random: &mut Random) -> Vec<Batch> {
                 batch.delete(keyspace, key);
             } else {
                 let max_len = [100, 1500, 1500, 1500, 1500, 12_000][random.below(6) as usize];
-                let value = vec![random.bits() as u8; random.below(max_len) as usize];
+                let mut value = vec![random.bits() as u8; random.below(max_len) as usize];
+                // Some values shrink to a few bytes, and others don't compress.
+                let noise = value.len() * random.below(3) as usize / 2;
+                value[..noise].fill_with(|| random.bits() as u8);
                 batch.put(keyspace, key, value.into());
             }
         }
@@ -105,6 +113,10 @@ fn crash_at_any_step_keeps_acknowledged_writes() {
         let mut in_flight = acknowledged.clone();
         if let Ok((engine, recovery)) = open(&disk) {
             assert_eq!(recovery.damaged, []);
+            // The first runs write format 2, and the later ones convert it.
+            if crash >= crashes / 4 {
+                engine.upgrade_format();
+            }
             for _ in 0..random.below(300) {
                 if random.below(2) == 0 {
                     // On a full disk, this fails and changes nothing.
@@ -208,6 +220,7 @@ fn maintenance_never_resurrects_old_values() {
     // Larger segments widen the window between the cleaner's liveness check and its write.
     let sizes = Sizes { segment: 128 << 10, ..SIZES };
     let (engine, _) = Engine::open(Arc::new(SimulatedDisk::new()), sizes, 7).expect("opens");
+    engine.upgrade_format();
     let is_done = AtomicBool::new(false);
     let mut batch = Batch::new();
     batch.put(Keyspace::Objects, vec![LAST_KEY].into(), Bytes::new());

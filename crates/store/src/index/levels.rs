@@ -12,19 +12,25 @@ use super::{Entries, Entry, Table};
 const L0_MERGE_THRESHOLD: usize = 4;
 /// How much larger each level is than the one above.
 const GROWTH_FACTOR: u64 = 10;
+/// An overwritten value stays on disk until a merge finds it. So the upper levels are merged early if they exceed these
+/// fractions of the deepest one, in the log bytes that they point at or in their own size. Merging is cheap for the former.
+const MAX_UNMERGED_LOG_DIVISOR: u64 = 8;
+const MAX_UNMERGED_TABLE_DIVISOR: u64 = 2;
+
+type Level = Arc<[Arc<Table>]>;
 
 /// An immutable snapshot of all tables.
 #[derive(Clone, Default)]
 pub(crate) struct Levels {
     /// Level 0 is ordered newest first. The other levels are sorted by key.
-    levels: Vec<Vec<Arc<Table>>>,
+    levels: Vec<Level>,
 }
 
 /// The inputs of a merge: tables from one level, and the overlapping tables from the next.
 pub(crate) struct MergeJob {
-    level: usize,
-    upper: Vec<Arc<Table>>,
-    lower: Vec<Arc<Table>>,
+    pub(crate) level: usize,
+    upper: Level,
+    lower: Level,
     /// Whether deletions can be dropped, because no deeper table can hold an older entry.
     pub(crate) drops_deletions: bool,
     /// Keys at which to split the output, so that each new table overlaps few tables in the level below and
@@ -34,7 +40,7 @@ pub(crate) struct MergeJob {
 
 impl MergeJob {
     pub(crate) fn inputs(&self) -> impl Iterator<Item = &Arc<Table>> {
-        self.upper.iter().chain(&self.lower)
+        self.upper.iter().chain(&*self.lower)
     }
 
     /// Returns iterators over the input tables, newest first.
@@ -50,14 +56,24 @@ impl MergeJob {
 }
 
 impl Levels {
-    pub(crate) const fn new(levels: Vec<Vec<Arc<Table>>>) -> Self {
+    pub(crate) const fn new(levels: Vec<Level>) -> Self {
         Self { levels }
     }
 
+    /// The tables whose range may have the key, newest first.
+    fn candidates(&self, key: &[u8]) -> impl Iterator<Item = &Arc<Table>> {
+        let deeper =
+            self.levels.iter().skip(1).filter_map(|level| level.get(lower_bound(level, key)));
+        self.levels.first().into_iter().flat_map(|level0| level0.iter()).chain(deeper)
+    }
+
+    /// Starts the first read of a lookup, and returns its size.
+    pub(crate) fn prefetch(&self, key: &[u8]) -> usize {
+        self.candidates(key).find_map(|table| table.prefetch(key)).unwrap_or(0)
+    }
+
     pub(crate) fn get(&self, key: &[u8]) -> io::Result<Option<Entry>> {
-        let Some((level0, deeper)) = self.levels.split_first() else { return Ok(None) };
-        let deeper = deeper.iter().filter_map(|level| level.get(lower_bound(level, key)));
-        for table in level0.iter().chain(deeper) {
+        for table in self.candidates(key) {
             if let Some(entry) = table.get(key)? {
                 return Ok(Some(entry));
             }
@@ -68,30 +84,31 @@ impl Levels {
     /// Returns one iterator per sorted run, starting at `from`, newest first.
     pub(crate) fn entries(&self, from: &[u8]) -> Vec<Entries> {
         let Some((level0, deeper)) = self.levels.split_first() else { return Vec::new() };
-        let deeper =
-            deeper.iter().map(|level| chain_entries(&level[lower_bound(level, from)..], from));
+        let deeper = deeper.iter().map(|level| chain_entries(level, from));
         entries_per_table(level0, from).into_iter().chain(deeper).collect()
     }
 
     pub(crate) fn tables(&self) -> impl Iterator<Item = &Arc<Table>> {
-        self.levels.iter().flatten()
+        self.levels.iter().flat_map(|level| level.iter())
     }
 
     /// An upper bound on the extra disk space that a merge needs, in bytes.
     pub(crate) fn max_merge_bytes(&self, first_level: u64) -> u64 {
         let total = self.tables().map(|table| table.bytes).sum::<u64>();
-        total.min(2 * first_level + self.levels.first().map_or(0, |level0| total_bytes(level0)))
+        let level0 = self.levels.first().map_or(0, |level0| total_bytes(level0));
+        let largest = self.tables().map(|table| table.bytes).max().unwrap_or(0);
+        total.min((2 * first_level + level0).max((GROWTH_FACTOR + 2) * largest))
     }
 
     /// The numbers of the tables, level by level.
     pub(crate) fn table_numbers(&self) -> Vec<Vec<u64>> {
-        let numbers = |level: &Vec<Arc<Table>>| level.iter().map(|table| table.number).collect();
+        let numbers = |level: &Level| level.iter().map(|table| table.number).collect();
         self.levels.iter().map(numbers).collect()
     }
 
     /// The number of flushed tables that have not been merged yet.
     pub(crate) fn level0_count(&self) -> usize {
-        self.levels.first().map_or(0, Vec::len)
+        self.levels.first().map_or(0, |level0| level0.len())
     }
 
     /// The level that exceeds its target size by the most, if any. `first_level` is the target size of level
@@ -107,6 +124,26 @@ impl Levels {
         (0..self.levels.len()).max_by_key(fill_percent).filter(|level| fill_percent(level) >= 100)
     }
 
+    /// The upper level that may hide the most dead data, if all of them together may hide too much. Up to `slack` bytes
+    /// don't matter.
+    fn level_hiding_garbage(&self, slack: u64) -> Option<usize> {
+        let deepest = self.levels.iter().rposition(|level| !level.is_empty())?.max(1);
+        let log_bytes: fn(&Table) -> u64 = |table| table.log_bytes;
+        let measures = [
+            (log_bytes, MAX_UNMERGED_LOG_DIVISOR),
+            (|table| table.bytes, MAX_UNMERGED_TABLE_DIVISOR),
+        ];
+        measures.into_iter().find_map(|(measure, divisor)| {
+            let size = |level: &usize| -> u64 {
+                self.levels
+                    .get(*level)
+                    .map_or(0, |level| level.iter().map(|table| measure(table)).sum())
+            };
+            let unmerged: u64 = (0..deepest).map(|level| size(&level)).sum();
+            (0..deepest).max_by_key(size).filter(|_| unmerged > size(&deepest) / divisor + slack)
+        })
+    }
+
     /// The first non-empty level that is either level 0 or above the deepest non-empty level.
     fn first_unmerged_level(&self) -> Option<usize> {
         let deepest = self.levels.iter().rposition(|level| !level.is_empty())?;
@@ -117,9 +154,11 @@ impl Levels {
     /// continues until one level is left, so that no table holds overwritten or deleted entries.
     pub(crate) fn next_merge(&self, first_level: u64, force: bool) -> Option<MergeJob> {
         let forced_level = if force { self.first_unmerged_level() } else { None };
-        let level = forced_level.or_else(|| self.fullest_level(first_level))?;
+        let level = forced_level
+            .or_else(|| self.fullest_level(first_level))
+            .or_else(|| self.level_hiding_garbage(first_level / 2))?;
         let upper = if level == 0 {
-            self.levels[0].clone()
+            Arc::clone(&self.levels[0])
         } else {
             // Pick the table with the least overlap relative to its size.
             let cheapest = self.levels[level].iter().min_by_key(|table| {
@@ -128,7 +167,7 @@ impl Levels {
             });
             cheapest.into_iter().cloned().collect()
         };
-        let lower = self.overlapping(level + 1, &upper).to_vec();
+        let lower: Level = self.overlapping(level + 1, &upper).into();
         let inputs = [&upper[..], &lower].concat();
         let mut deeper = level + 2..self.levels.len();
         let drops_deletions = deeper.all(|level| self.overlapping(level, &inputs).is_empty());
@@ -151,29 +190,26 @@ impl Levels {
     }
 
     /// Returns a copy with the newly flushed `tables` added to level 0.
-    pub(crate) fn with_flushed(&self, mut tables: Vec<Arc<Table>>) -> Self {
+    pub(crate) fn with_flushed(&self, tables: Vec<Arc<Table>>) -> Self {
         let mut levels = self.levels.clone();
-        match levels.first_mut() {
-            Some(level0) => drop(level0.splice(..0, tables)),
-            None => levels.push(std::mem::take(&mut tables)),
-        }
+        levels.resize_with(levels.len().max(1), Level::default);
+        levels[0] = tables.into_iter().chain(levels[0].iter().cloned()).collect();
         Self { levels }
     }
 
     /// Returns a copy with the job's inputs replaced by `outputs`.
-    pub(crate) fn with_merged(&self, job: &MergeJob, outputs: Vec<Arc<Table>>) -> Self {
+    pub(crate) fn with_merged(&self, job: &MergeJob, mut outputs: Vec<Arc<Table>>) -> Self {
         let mut levels = self.levels.clone();
-        levels.resize_with(levels.len().max(job.level + 2), Vec::new);
-        for level in &mut levels[job.level..=job.level + 1] {
-            level.retain(|table| job.inputs().all(|input| input.number != table.number));
-        }
-        let lower = &mut levels[job.level + 1];
-        lower.extend(outputs);
-        lower.sort_by(|a, b| a.first_key.cmp(&b.first_key));
+        levels.resize_with(levels.len().max(job.level + 2), Level::default);
+        let is_kept = |table: &&Arc<Table>| job.inputs().all(|input| input.number != table.number);
+        levels[job.level] = levels[job.level].iter().filter(is_kept).cloned().collect();
+        outputs.extend(levels[job.level + 1].iter().filter(is_kept).cloned());
+        outputs.sort_by(|a, b| a.first_key.cmp(&b.first_key));
         debug_assert!(
-            lower.is_sorted_by(|a, b| *a.last_key() < b.first_key),
+            outputs.is_sorted_by(|a, b| *a.last_key() < b.first_key),
             "tables below level 0 don't overlap"
         );
+        levels[job.level + 1] = outputs.into();
         Self { levels }
     }
 }
@@ -192,7 +228,8 @@ fn entries_per_table(tables: &[Arc<Table>], from: &[u8]) -> Vec<Entries> {
 }
 
 /// Chains the entries of sorted, non-overlapping tables.
-fn chain_entries(tables: &[Arc<Table>], from: &[u8]) -> Entries {
-    let (tables, from) = (tables.to_vec(), Bytes::copy_from_slice(from));
-    Box::new(tables.into_iter().flat_map(move |table| table.entries(&from)))
+fn chain_entries(level: &Level, from: &[u8]) -> Entries {
+    let tables = lower_bound(level, from)..level.len();
+    let (level, from) = (Arc::clone(level), Bytes::copy_from_slice(from));
+    Box::new(tables.flat_map(move |index| level[index].entries(&from)))
 }

@@ -8,16 +8,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::RwLock;
-use stator_core::protocol::store::{Keyspace, WriteOp};
+use stator_core::protocol::store::Keyspace;
 
 use super::{Entries, Entry, index_key, is_object};
 use crate::keyspaces;
-use crate::log::{DamagedValue, Location};
+use crate::log::{Change, Content, DamagedValue, Location};
 
-/// Values of at least this many bytes stay in the log, and the index stores only their location.
-const LARGE_VALUE_BYTES: usize = 512;
 /// The approximate memory overhead of an entry, excluding its key and value.
-const ENTRY_OVERHEAD: usize = 100;
+const ENTRY_OVERHEAD: usize = 140;
 /// Iterators copy this many entries at a time, so that they block the writer only briefly.
 const ENTRIES_PER_CHUNK: usize = 64;
 const TREE_COUNT: usize = Keyspace::ALL.len() << 8;
@@ -98,11 +96,11 @@ impl Memtable {
     }
 
     /// Inserts changes that are already in the log. They must be in log order.
-    pub(crate) fn insert<'a>(&self, changes: impl Iterator<Item = (Location, &'a WriteOp)>) {
+    pub(crate) fn insert<'a>(&self, changes: impl Iterator<Item = (Location, &'a Change)>) {
         let mut contents = self.contents.write();
         let mut changes = changes.peekable();
-        while let Some((location, op)) = changes.next() {
-            let (key, entry) = to_entry(location, op);
+        while let Some((location, change)) = changes.next() {
+            let (key, entry) = to_entry(location, change);
             contents.insert(location, key, entry);
             if changes.peek().is_none_or(|(next, _)| next.segment != location.segment) {
                 contents.segment_ends.insert(location.segment, location.end());
@@ -113,7 +111,8 @@ impl Memtable {
     /// Inserts the location of a damaged value, so that reads fail instead of returning an older value.
     pub(crate) fn insert_damaged(&self, location: Location, value: &DamagedValue) {
         let mut contents = self.contents.write();
-        contents.insert(location, index_key(value.keyspace, &value.key), Entry::Location(location));
+        let entry = Entry::Location(location, None);
+        contents.insert(location, index_key(value.keyspace, &value.key), entry);
         contents.segment_ends.insert(location.segment, location.end());
     }
 
@@ -171,24 +170,21 @@ impl Memtable {
     }
 }
 
-/// Builds the index entry for `op`. Copies the key and any inline value, since `op` may point into a much
-/// larger network buffer.
-fn to_entry(location: Location, op: &WriteOp) -> (Bytes, Entry) {
-    let (keyspace, key, value) = match op {
-        WriteOp::Put { keyspace, key, value } => (keyspace, key, value),
-        WriteOp::Delete { keyspace, key } => (keyspace, key, &Bytes::new()),
+/// Builds a change's index entry. Copies the key and any inline value, since they may point into a much larger network
+/// buffer.
+fn to_entry(location: Location, change: &Change) -> (Bytes, Entry) {
+    let inline_value = match &change.content {
+        Content::Plain(value) if !change.is_large() => Some(&value[..]),
+        _ => None,
     };
-    let is_small = value.len() < LARGE_VALUE_BYTES;
-    let inline_value = if is_small { &value[..] } else { &[] };
-    let mut buffer = Vec::with_capacity(1 + key.len() + inline_value.len());
-    buffer.push(keyspaces::number(*keyspace));
-    buffer.extend_from_slice(key);
-    buffer.extend_from_slice(inline_value);
+    let prefix = [keyspaces::number(change.keyspace)];
+    let buffer = [&prefix[..], &change.key, inline_value.unwrap_or_default()].concat();
     let mut buffer = Bytes::from(buffer.into_boxed_slice());
-    let entry = match op {
-        WriteOp::Delete { .. } => Entry::Deleted,
-        WriteOp::Put { .. } if is_small => Entry::Value(buffer.split_off(1 + key.len())),
-        WriteOp::Put { .. } => Entry::Location(location),
+    let entry = match &change.content {
+        Content::Deleted => Entry::Deleted,
+        _ if inline_value.is_some() => Entry::Value(buffer.split_off(1 + change.key.len())),
+        Content::Plain(_) => Entry::Location(location, None),
+        Content::Packed(packed) => Entry::Location(location, packed.summary),
     };
     (buffer, entry)
 }

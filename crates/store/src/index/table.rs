@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! block, block, …    about 4 KiB each
-//! directory          the last key and the end of each block; the filter
-//! footer             start of the directory: u64, objects: u64, CRC-32C of all from there on: u32, "TBL1"
+//! directory          the first key; in format 3, the log bytes; an upper bound and the end of each block; the filter
+//! footer             start of the directory: u64, objects: u64, CRC-32C of all from there on: u32, "TBL1" or "TBL2"
 //! ```
 //!
 //! The directory is kept in memory, at a cost of a few bytes per key. A lookup reads one block, or none if
@@ -14,6 +14,7 @@ mod filter;
 mod writer;
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
@@ -24,8 +25,20 @@ pub(crate) use self::writer::TableWriter;
 use super::{Entries, Entry};
 use crate::disk::{Disk, ReadFile};
 
-const MAGIC: &[u8; 4] = b"TBL1";
+/// The last bytes of a table in store formats 2 and 3.
+const MAGICS: [&[u8; 4]; 2] = [b"TBL1", b"TBL2"];
 const FOOTER_BYTES: usize = 24;
+/// Verification reads about this many bytes at a time.
+const VERIFIED_BYTES: u64 = 1 << 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TableFormat {
+    /// Store format 2.
+    Plain,
+    /// Store format 3 without compression, for tables that will soon be merged.
+    Uncompressed,
+    Compressed,
+}
 
 pub(crate) struct Table {
     pub(crate) number: u64,
@@ -33,15 +46,16 @@ pub(crate) struct Table {
     pub(crate) bytes: u64,
     /// The number of entries that are objects.
     pub(crate) objects: u64,
+    /// The size of the records at which the entries point. A table of format 2 doesn't record it.
+    pub(crate) log_bytes: u64,
     pub(crate) first_key: Bytes,
-    blocks: Vec<BlockMeta>,
+    last_key: Bytes,
+    is_packed: bool,
+    directory: Bytes,
+    /// Where each block's upper bound and end are in `directory`.
+    blocks: Box<[u32]>,
     filter: Filter,
     file: Arc<dyn ReadFile>,
-}
-
-struct BlockMeta {
-    last_key: Bytes,
-    end: u64,
 }
 
 /// The name of a table's file.
@@ -56,7 +70,10 @@ pub(crate) fn number(name: &str) -> Option<u64> {
 
 impl Table {
     pub(crate) fn open(disk: &dyn Disk, number: u64) -> io::Result<Self> {
-        let file = disk.reader(&name(number));
+        Self::load(disk.reader(&name(number)), number)
+    }
+
+    fn load(file: Arc<dyn ReadFile>, number: u64) -> io::Result<Self> {
         let bytes = file.length()?;
         let footer_offset =
             bytes.checked_sub(FOOTER_BYTES as u64).ok_or_else(|| damage_error(number))?;
@@ -65,29 +82,83 @@ impl Table {
         let mut fields = &footer[..];
         let (directory_offset, objects, checksum) =
             (fields.get_u64_le(), fields.get_u64_le(), fields.get_u32_le());
-        let length = footer_offset.checked_sub(directory_offset).filter(|_| fields == MAGIC);
+        let is_packed = fields == MAGICS[1];
+        let length = footer_offset
+            .checked_sub(directory_offset)
+            .filter(|_| is_packed || fields == MAGICS[0]);
         let mut directory = vec![0; length.ok_or_else(|| damage_error(number))? as usize];
         file.read_at(&mut directory, directory_offset)?;
         if directory_checksum(number, &directory, &footer[..16]) != checksum {
             return Err(damage_error(number));
         }
-        let parsed = read_directory(directory.into()).ok_or_else(|| damage_error(number))?;
-        let (first_key, blocks, filter) = parsed;
-        Ok(Self { number, bytes, objects, first_key, blocks, filter, file })
+        let directory = Bytes::from(directory);
+        let parse = || {
+            let mut rest = directory.clone();
+            let first_key = take_key(&mut rest)?;
+            let log_bytes = if is_packed { rest.try_get_u64_le().ok()? } else { 0 };
+            let (count, mut last_key) = (rest.try_get_u32_le().ok()?, first_key.clone());
+            let blocks = (0..count).map(|_| {
+                let start = (directory.len() - rest.len()) as u32;
+                last_key = take_key(&mut rest)?;
+                rest.try_get_u64_le().ok().map(|_| start)
+            });
+            let blocks = blocks.collect::<Option<_>>()?;
+            Some(Self {
+                number,
+                bytes,
+                objects,
+                log_bytes,
+                first_key,
+                last_key,
+                is_packed,
+                directory: directory.clone(),
+                blocks,
+                filter: Filter::from_bytes(rest),
+                file,
+            })
+        };
+        parse().ok_or_else(|| damage_error(number))
     }
 
-    pub(crate) fn last_key(&self) -> &Bytes {
-        self.blocks.last().map_or(&self.first_key, |block| &block.last_key)
+    pub(crate) const fn last_key(&self) -> &Bytes {
+        &self.last_key
+    }
+
+    /// The block that has the key, unless the table certainly lacks it.
+    fn candidate_block(&self, key: &[u8]) -> Option<usize> {
+        let may_contain = key >= &self.first_key[..] && self.filter.may_contain(key);
+        may_contain.then(|| self.find_block(key)).filter(|index| *index < self.blocks.len())
+    }
+
+    /// Starts to read the key's block, and returns its size. Returns `None` if the table lacks the key.
+    pub(crate) fn prefetch(&self, key: &[u8]) -> Option<usize> {
+        let Range { start, end } = self.block_range(self.candidate_block(key)?);
+        self.file.prefetch(start, (end - start) as u32);
+        Some((end - start) as usize)
+    }
+
+    /// Checks the next blocks from `offset` on, or the directory after the last. Returns the offset at which to continue.
+    pub(crate) fn verify(&self, offset: u64) -> io::Result<u64> {
+        let block_at =
+            |offset| self.blocks.partition_point(|at| self.block_bounds(*at).1 <= offset);
+        let first = block_at(offset);
+        if first == self.blocks.len() {
+            return Ok(Self::load(Arc::clone(&self.file), self.number)?.bytes);
+        }
+        let last = block_at(offset + VERIFIED_BYTES).min(self.blocks.len() - 1);
+        let (base, end) = (self.block_range(first).start, self.block_range(last).end);
+        let mut bytes = vec![0; (end - base) as usize];
+        self.file.read_at(&mut bytes, base)?;
+        for Range { start, end } in (first..=last).map(|index| self.block_range(index)) {
+            let block = &bytes[(start - base) as usize..(end - base) as usize];
+            Block::verify(block, checksum_seed(self.number, start))
+                .ok_or_else(|| damage_error(self.number))?;
+        }
+        Ok(end)
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> io::Result<Option<Entry>> {
-        if key < &self.first_key[..] || !self.filter.may_contain(key) {
-            return Ok(None);
-        }
-        let block_index = self.find_block(key);
-        if block_index == self.blocks.len() {
-            return Ok(None);
-        }
+        let Some(block_index) = self.candidate_block(key) else { return Ok(None) };
         let block = self.read_block(block_index)?;
         let index = block.lower_bound(key);
         let candidate = (index < block.len())
@@ -117,16 +188,29 @@ impl Table {
         }))
     }
 
-    /// The index of the first block with a key at or after `key`.
+    /// The index of the first block that may have a key at or after `key`.
     fn find_block(&self, key: &[u8]) -> usize {
-        self.blocks.partition_point(|block| &block.last_key[..] < key)
+        self.blocks.partition_point(|at| self.block_bounds(*at).0 < key)
+    }
+
+    /// The upper bound of a block's keys and its end in the file, from this position of the directory.
+    fn block_bounds(&self, at: u32) -> (&[u8], u64) {
+        let mut entry = &self.directory[at as usize..];
+        let length = entry.get_u16_le();
+        let (key, mut rest) = entry.split_at(length.into());
+        (key, rest.get_u64_le())
+    }
+
+    fn block_range(&self, index: usize) -> Range<u64> {
+        let end = |index: usize| self.block_bounds(self.blocks[index]).1;
+        index.checked_sub(1).map_or(0, end)..end(index)
     }
 
     fn read_block(&self, index: usize) -> io::Result<Block> {
-        let start = index.checked_sub(1).map_or(0, |previous| self.blocks[previous].end);
-        let mut bytes = vec![0; (self.blocks[index].end - start) as usize];
+        let Range { start, end } = self.block_range(index);
+        let mut bytes = vec![0; (end - start) as usize];
         self.file.read_at(&mut bytes, start)?;
-        Block::decode(bytes.into(), checksum_seed(self.number, start))
+        Block::decode(bytes.into(), checksum_seed(self.number, start), self.is_packed)
             .ok_or_else(|| damage_error(self.number))
     }
 }
@@ -138,16 +222,6 @@ fn checksum_seed(table: u64, offset: u64) -> u32 {
 
 fn directory_checksum(table: u64, directory: &[u8], fields: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(checksum_seed(table, u64::MAX), directory), fields)
-}
-
-fn read_directory(mut directory: Bytes) -> Option<(Bytes, Vec<BlockMeta>, Filter)> {
-    let first_key = take_key(&mut directory)?;
-    let count = directory.try_get_u32_le().ok()?;
-    let blocks = (0..count).map(|_| {
-        let last_key = take_key(&mut directory)?;
-        Some(BlockMeta { last_key, end: directory.try_get_u64_le().ok()? })
-    });
-    Some((first_key, blocks.collect::<Option<_>>()?, Filter::from_bytes(directory)))
 }
 
 fn take_key(bytes: &mut Bytes) -> Option<Bytes> {

@@ -5,18 +5,21 @@
 //!         records: u32, records
 //! record  CRC-32C of all that follows: u32, kind: u8, keyspace: u8, key length: u16, value length: u32,
 //!         key, value
+//! packed  the value of such a record: summary or zeros: 32 bytes, size if compressed or 0: u32, payload
 //! ```
 //!
 //! The frame checksum excludes the values, so a frame with a damaged value still yields all its keys. Every
 //! checksum also covers the log id and the segment number, which prevents stale data in a recycled segment,
 //! or a log stored inside a value, from being mistaken for part of this segment.
 
+use std::num::NonZero;
 use std::ops::Range;
 
 use bytes::{Buf, Bytes};
-use stator_core::protocol::store::{Keyspace, WriteOp};
+use stator_core::protocol::store::{Keyspace, RowSummary};
 
 use super::DamagedValue;
+use super::change::{Change, Content, Packed};
 use crate::keyspaces;
 
 pub(super) const MAGIC: &[u8; 4] = b"LOG1";
@@ -24,6 +27,9 @@ const FRAME_HEADER_BYTES: usize = 28;
 const RECORD_HEADER_BYTES: usize = 12;
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
+/// A put of a large value, since format 3.
+const PACKED: u8 = 3;
+const PACKED_HEADER_BYTES: usize = RowSummary::ENCODED_BYTES + 4;
 
 /// Identifies a segment of a particular log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,24 +50,29 @@ impl SegmentId {
 }
 
 /// The length of the frame that holds these changes.
-pub(super) fn frame_len<'a>(ops: impl Iterator<Item = &'a WriteOp>) -> usize {
-    let records = ops.map(|op| {
-        let (_, _, key, value) = record_fields(op);
-        RECORD_HEADER_BYTES + key.len() + value.len()
-    });
-    FRAME_HEADER_BYTES + records.sum::<usize>()
+pub(super) fn frame_len(changes: &[Change]) -> usize {
+    let record_len = |change: &Change| RECORD_HEADER_BYTES + change.key.len() + value_len(change);
+    FRAME_HEADER_BYTES + changes.iter().map(record_len).sum::<usize>()
+}
+
+fn value_len(change: &Change) -> usize {
+    match &change.content {
+        Content::Deleted => 0,
+        Content::Plain(value) => value.len(),
+        Content::Packed(packed) => PACKED_HEADER_BYTES + packed.payload.len(),
+    }
 }
 
 /// Encodes a frame into an empty buffer. Returns the offset of each record.
-pub(super) fn write_frame<'a>(
+pub(super) fn write_frame(
     buffer: &mut Vec<u8>,
     segment_id: SegmentId,
     number: u64,
-    ops: impl Iterator<Item = &'a WriteOp>,
+    changes: &[Change],
 ) -> Vec<usize> {
     buffer.resize(FRAME_HEADER_BYTES, 0);
     let seed = segment_id.seed();
-    let offsets: Vec<_> = ops.map(|op| write_record(buffer, seed, op)).collect();
+    let offsets: Vec<_> = changes.iter().map(|change| write_record(buffer, seed, change)).collect();
     let length = (buffer.len() - FRAME_HEADER_BYTES) as u32;
     buffer[..4].copy_from_slice(MAGIC);
     buffer[8..16].copy_from_slice(&segment_id.segment.to_le_bytes());
@@ -80,25 +91,29 @@ pub(super) fn write_frame<'a>(
     offsets
 }
 
-fn write_record(buffer: &mut Vec<u8>, seed: u32, op: &WriteOp) -> usize {
+fn write_record(buffer: &mut Vec<u8>, seed: u32, change: &Change) -> usize {
     let offset = buffer.len();
-    let (kind, keyspace, key, value) = record_fields(op);
-    buffer.extend_from_slice(&[0; 4]);
-    buffer.extend_from_slice(&[kind, keyspaces::number(keyspace)]);
-    buffer.extend_from_slice(&(key.len() as u16).to_le_bytes());
-    buffer.extend_from_slice(&(value.len() as u32).to_le_bytes());
-    buffer.extend_from_slice(key);
-    buffer.extend_from_slice(value);
+    let kind = match change.content {
+        Content::Deleted => DELETE,
+        Content::Plain(_) => PUT,
+        Content::Packed(_) => PACKED,
+    };
+    buffer.extend_from_slice(&[0, 0, 0, 0, kind, keyspaces::number(change.keyspace)]);
+    buffer.extend_from_slice(&(change.key.len() as u16).to_le_bytes());
+    buffer.extend_from_slice(&(value_len(change) as u32).to_le_bytes());
+    buffer.extend_from_slice(&change.key);
+    match &change.content {
+        Content::Deleted => {}
+        Content::Plain(value) => buffer.extend_from_slice(value),
+        Content::Packed(Packed { summary, plain_bytes, payload }) => {
+            buffer.extend_from_slice(&summary.as_ref().map(RowSummary::encode).unwrap_or_default());
+            buffer.extend_from_slice(&plain_bytes.map_or(0, NonZero::get).to_le_bytes());
+            buffer.extend_from_slice(payload);
+        }
+    }
     let checksum = crc32c::crc32c_append(seed, &buffer[offset + 4..]);
     buffer[offset..offset + 4].copy_from_slice(&checksum.to_le_bytes());
     offset
-}
-
-fn record_fields(op: &WriteOp) -> (u8, Keyspace, &[u8], &[u8]) {
-    match op {
-        WriteOp::Put { keyspace, key, value } => (PUT, *keyspace, key, value),
-        WriteOp::Delete { keyspace, key } => (DELETE, *keyspace, key, &[]),
-    }
 }
 
 /// A decoded frame. Everything except its values has been verified.
@@ -139,14 +154,19 @@ impl Frame {
     }
 }
 
+/// The length that the frame at the start of `bytes` claims to have. It is not verified.
+pub(super) fn claimed_frame_len(bytes: &[u8]) -> Option<usize> {
+    let mut length = bytes.get(FRAME_HEADER_BYTES - 4..FRAME_HEADER_BYTES)?;
+    Some(FRAME_HEADER_BYTES + length.get_u32_le() as usize)
+}
+
 /// The intended length of the partially written frame at the start of `bytes`, if there is one.
 pub(super) fn torn_frame_len(bytes: &Bytes, segment_id: SegmentId) -> Option<u64> {
-    let mut header = bytes.get(..FRAME_HEADER_BYTES)?;
+    let header = bytes.get(..FRAME_HEADER_BYTES)?;
     let has_header = header.starts_with(MAGIC) && header[8..16] == segment_id.segment.to_le_bytes();
     let has_record =
         || matches!(read_record(&bytes.slice(FRAME_HEADER_BYTES..), segment_id), Some(Ok(_)));
-    header.advance(FRAME_HEADER_BYTES - 4);
-    let length = FRAME_HEADER_BYTES + header.get_u32_le() as usize;
+    let length = claimed_frame_len(header)?;
     (has_header || has_record()).then(|| length.min(bytes.len()) as u64)
 }
 
@@ -156,7 +176,9 @@ fn record_lengths(bytes: &[u8]) -> Option<(usize, usize)> {
     let (kind, keyspace) = (header.get_u8(), header.get_u8());
     let key_end = RECORD_HEADER_BYTES + usize::from(header.get_u16_le());
     let length = key_end + header.get_u32_le() as usize;
-    let is_valid = matches!(kind, PUT | DELETE) && usize::from(keyspace) < Keyspace::ALL.len();
+    let is_packed = kind == PACKED && length - key_end >= PACKED_HEADER_BYTES;
+    let is_valid =
+        (matches!(kind, PUT | DELETE) || is_packed) && usize::from(keyspace) < Keyspace::ALL.len();
     (is_valid && length <= bytes.len()).then_some((key_end, length))
 }
 
@@ -165,15 +187,24 @@ fn record_lengths(bytes: &[u8]) -> Option<(usize, usize)> {
 pub(super) fn read_record(
     bytes: &Bytes,
     segment_id: SegmentId,
-) -> Option<Result<WriteOp, DamagedValue>> {
+) -> Option<Result<Change, DamagedValue>> {
     let (key_end, length) = record_lengths(bytes)?;
     let keyspace = Keyspace::ALL[usize::from(bytes[5])];
     let key = bytes.slice(RECORD_HEADER_BYTES..key_end);
     if segment_id.checksum(&bytes[4..length]).to_le_bytes() != bytes[..4] {
         return Some(Err(DamagedValue { keyspace, key }));
     }
-    Some(Ok(match bytes[4] {
-        PUT => WriteOp::Put { keyspace, key, value: bytes.slice(key_end..length) },
-        _ => WriteOp::Delete { keyspace, key },
-    }))
+    let content = match bytes[4] {
+        PUT => Content::Plain(bytes.slice(key_end..length)),
+        PACKED => {
+            let (summary, mut rest) = bytes[key_end..].split_at(RowSummary::ENCODED_BYTES);
+            Content::Packed(Packed {
+                summary: RowSummary::decode(summary),
+                plain_bytes: NonZero::new(rest.get_u32_le()),
+                payload: bytes.slice(key_end + PACKED_HEADER_BYTES..length),
+            })
+        }
+        _ => Content::Deleted,
+    };
+    Some(Ok(Change { keyspace, key, content }))
 }

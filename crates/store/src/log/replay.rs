@@ -12,19 +12,18 @@ use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
-use stator_core::protocol::store::WriteOp;
 
 use super::end_mark::EndMark;
 use super::format::{self, Frame, SegmentId};
 use super::segments::Segments;
-use super::{DamagedValue, Gap, Location, Position};
+use super::{Change, DamagedValue, Gap, Location, Position};
 use crate::disk::ReadFile;
 
 /// If reading a whole file fails, it is read in chunks of this size to recover as much as possible.
 const SECTOR_BYTES: usize = 512;
 
 /// A callback that receives the log's changes, oldest first.
-pub(super) type Apply<'a> = &'a mut dyn FnMut(Location, Result<WriteOp, DamagedValue>);
+pub(super) type Apply<'a> = &'a mut dyn FnMut(Location, Result<Change, DamagedValue>);
 
 /// Follows the frames from segment to segment.
 pub(super) struct Replay<'a> {
@@ -50,23 +49,30 @@ pub(super) struct LoadedFrame {
     pub(super) segment: u64,
     pub(super) offset: u64,
     pub(super) bytes: Bytes,
-    changes: Vec<(Location, Result<WriteOp, DamagedValue>)>,
+    pub(super) changes: Vec<(Location, Result<Change, DamagedValue>)>,
 }
 
 impl LoadedFrame {
-    fn new(frame: &Frame, bytes: &Bytes, offset: usize, segment_id: SegmentId) -> Self {
+    /// Loads the frame at `offset` of `bytes`, which begin at `base` in their segment.
+    pub(super) fn new(
+        frame: &Frame,
+        bytes: &Bytes,
+        base: u64,
+        offset: usize,
+        segment_id: SegmentId,
+    ) -> Self {
         let changes = frame.records.iter().filter_map(|record| {
             let change = format::read_record(
                 &bytes.slice(offset + record.start..offset + record.end),
                 segment_id,
             )?;
-            let (offset, length) = ((offset + record.start) as u64, record.len() as u32);
+            let (offset, length) = (base + (offset + record.start) as u64, record.len() as u32);
             Some((Location { segment: segment_id.segment, offset, length }, change))
         });
         Self {
             number: frame.number,
             segment: segment_id.segment,
-            offset: offset as u64,
+            offset: base + offset as u64,
             changes: changes.collect(),
             bytes: bytes.slice(offset..offset + frame.length()),
         }
@@ -120,7 +126,7 @@ impl<'a> Replay<'a> {
             if self.pending.as_ref().is_some_and(|pending| pending.number < frame.number) {
                 self.apply_pending();
             }
-            self.pending = Some(LoadedFrame::new(&frame, &bytes, start, segment_id));
+            self.pending = Some(LoadedFrame::new(&frame, &bytes, 0, start, segment_id));
             (self.torn_bytes, self.is_tail_unreadable) = (None, false);
             offset = start + frame.length();
         }

@@ -21,6 +21,10 @@ const MAX_SPARES: usize = 4;
 const GROWTH_DIVISOR: u64 = 8;
 /// The ratio of the maximum segment size to the minimum.
 const MIN_SIZE_DIVISOR: u64 = 16;
+/// Beyond this many segments of the maximum size, they become up to `MAX_GROWTH` times larger. A terabyte thus has about
+/// 8,000 files.
+const MAX_SEGMENTS: u64 = 4096;
+const MAX_GROWTH: u64 = 8;
 /// Zeros are written and synced in chunks, to avoid delaying other syncs.
 const FILL_CHUNK_BYTES: usize = 256 * 1024;
 /// The average frame size at which new segments are no longer zero-filled.
@@ -119,7 +123,7 @@ impl Segments {
         // Recycle an undersized segment only if that avoids creating a new one, because startup must work
         // without free disk space.
         let max_spares = if bytes < self.next_size() { MIN_SPARES } else { MAX_SPARES };
-        if self.spares.lock().ready.len() >= max_spares || bytes > self.max_bytes {
+        if self.spares.lock().ready.len() >= max_spares || bytes > self.largest_size() {
             self.disk.remove(&name(number))?;
             self.readers.write().remove(&number);
             self.total_bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -136,7 +140,12 @@ impl Segments {
     /// The size of the next segment.
     fn next_size(&self) -> u64 {
         let target = self.total_bytes.load(Ordering::Relaxed) / GROWTH_DIVISOR;
-        target.next_power_of_two().clamp(self.max_bytes / MIN_SIZE_DIVISOR, self.max_bytes)
+        target.next_power_of_two().clamp(self.max_bytes / MIN_SIZE_DIVISOR, self.largest_size())
+    }
+
+    pub(super) fn largest_size(&self) -> u64 {
+        let target = self.total_bytes.load(Ordering::Relaxed) / MAX_SEGMENTS;
+        target.next_power_of_two().min(MAX_GROWTH * self.max_bytes).max(self.max_bytes)
     }
 
     /// Reopens a partly filled segment for appending.

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use stator_core::protocol::store::Keyspace;
+use stator_core::protocol::store::{Batch, WriteOp};
 use stator_core::random::Random;
 
 use super::*;
@@ -26,8 +26,8 @@ fn open_with(
     segment_bytes: u64,
 ) -> io::Result<(LogWriter, Contents, Vec<Bytes>)> {
     let (mut contents, mut damaged) = (Contents::new(), Vec::new());
-    let mut apply = |_: Location, record: Result<WriteOp, DamagedValue>| match record {
-        Ok(op) => apply_op(&mut contents, &op),
+    let mut apply = |_: Location, record: Result<Change, DamagedValue>| match record {
+        Ok(change) => apply_change(&mut contents, change),
         Err(value) => damaged.push(value.key),
     };
     let writer = open_log(disk.clone(), LOG_ID, segment_bytes, &mut apply)?.writer;
@@ -42,6 +42,13 @@ fn open_log(
 ) -> io::Result<OpenedLog> {
     let disk: Arc<dyn Disk> = Arc::new(disk);
     Log::open(&disk, id, segment_bytes, Position::default(), |_| false, apply)
+}
+
+fn apply_change(contents: &mut Contents, change: Change) {
+    match (change.key.clone(), change.into_value()) {
+        (key, Some(value)) => contents.insert(key, value),
+        (key, None) => contents.remove(&key),
+    };
 }
 
 fn apply_op(contents: &mut Contents, op: &WriteOp) {
@@ -59,8 +66,9 @@ fn put(key: u32, value: Vec<u8>) -> Batch {
 
 impl LogWriter {
     fn commit(&mut self, batches: &[Batch]) -> io::Result<Vec<Location>> {
-        self.reserve(batches, 0)?;
-        self.write(batches)
+        let changes = Change::from_batches(batches, false);
+        self.reserve(&changes, 0)?;
+        self.write(&changes)
     }
 }
 
@@ -277,7 +285,7 @@ fn three_segments(disk: &SimulatedDisk) -> (LogWriter, Vec<Location>) {
 /// Returns the replayed keys and the gap, if any.
 fn replay(disk: &SimulatedDisk) -> (Vec<u8>, Option<Gap>) {
     let mut contents = Contents::new();
-    let mut apply = |_, record: Result<_, _>| apply_op(&mut contents, &record.expect("intact"));
+    let mut apply = |_, record: Result<_, _>| apply_change(&mut contents, record.expect("intact"));
     let opened_log = open_log(disk.clone(), LOG_ID, 16 * SEGMENT_BYTES, &mut apply).expect("opens");
     assert!(
         opened_log.writer.is_ok() || opened_log.torn_bytes.is_none(),

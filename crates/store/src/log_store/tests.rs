@@ -45,7 +45,7 @@ fn full_range() -> KeyRange {
 /// replayed from the log at startup.
 fn damage_first_table(dir: &Path) {
     let data = dir.join("data");
-    let disk = RealDisk::open(data.clone(), MAX_OPEN_FILES).expect("opens");
+    let disk = RealDisk::open(data.clone(), 16).expect("opens");
     let names =
         fs::read_dir(&data).expect("readable").map(|entry| entry.expect("readable").file_name());
     let numbers = names.filter_map(|name| table_number(&name.to_string_lossy()));

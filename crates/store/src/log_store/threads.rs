@@ -8,6 +8,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
+use rustix::time::{ClockId, clock_gettime};
 use stator_core::protocol::store::{Batch, StoreError};
 
 use crate::directory::suspect;
@@ -17,7 +18,7 @@ use crate::engine::Engine;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before retrying a step that ran out of disk space.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// After each chunk of work, the index thread sleeps this many times as long as the chunk took, unless it has
+/// After each chunk of work, the index thread sleeps this many times the chunk's CPU time, unless it has
 /// a backlog. Otherwise it would hog a CPU for up to a second at a time and delay requests.
 const THROTTLE_FACTOR: u32 = 4;
 /// How long a writer waits for disk space.
@@ -61,8 +62,8 @@ struct State {
     /// Whether the index thread has yet to pick up the current reclaim.
     is_reclaim_pending: bool,
     next_reclaim: Option<Instant>,
-    /// When the index thread last resumed work, or `None` if it should not be throttled.
-    busy_since: Option<Instant>,
+    /// The index thread's CPU time when it last resumed work, or `None` if it should not be throttled.
+    busy_since: Option<Duration>,
 }
 
 impl Threads {
@@ -247,7 +248,7 @@ impl Shared {
     }
 
     fn start_step(&self, is_urgent: bool) {
-        self.state.lock().busy_since = (!is_urgent).then(Instant::now);
+        self.state.lock().busy_since = (!is_urgent).then(thread_cpu_time);
     }
 
     /// Sleeps after a chunk of work, unless the step is urgent.
@@ -256,8 +257,9 @@ impl Shared {
         let Some(since) = state.busy_since else { return };
         let should_sleep =
             |state: &mut State| !state.is_stopping && state.reclaim_started_at.is_none();
-        self.changed.wait_while_for(&mut state, should_sleep, since.elapsed() * THROTTLE_FACTOR);
-        state.busy_since = Some(Instant::now());
+        let pause = thread_cpu_time().saturating_sub(since) * THROTTLE_FACTOR;
+        self.changed.wait_while_for(&mut state, should_sleep, pause);
+        state.busy_since = Some(thread_cpu_time());
     }
 
     /// Returns whether a reclaim is in progress, and whether it started since the last call.
@@ -272,6 +274,11 @@ impl Shared {
             state.reclaim_started_at.take().map_or(Duration::ZERO, |start| start.elapsed());
         state.next_reclaim = Some(Instant::now() + MIN_RECLAIM_INTERVAL.max(9 * elapsed));
     }
+}
+
+/// Excludes the waits for the disk, which need no rest.
+fn thread_cpu_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
 impl Drop for Threads {

@@ -6,8 +6,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::copy::PROGRESS_FILE;
-use crate::directory::{LOCK_FILE, OpenError, lock, suspect, write_durably};
-use crate::log_store::{FORMAT, VERSION_FILE};
+use crate::directory::{LOCK_FILE, OpenError, lock, replace_durably, suspect, write_durably};
+use crate::log_store::{FORMAT, VERIFY_CURSOR_FILE, VERSION_FILE};
 use crate::{DiskEngine, DiskSettings, FjallStore, LogStore, file_system};
 
 /// The temporary name of the new version file.
@@ -72,9 +72,7 @@ pub(super) fn move_fjall_files(dir: &Path) -> Result<(), OpenError> {
             write_durably(&old_dir, VERSION_FILE, &fs::read(dir.join(VERSION_FILE))?)?;
             // The progress file lets the next start notice if the old store has been removed.
             write_durably(dir, PROGRESS_FILE, &[])?;
-            write_durably(dir, TEMP_VERSION_FILE, FORMAT)?;
-            file_system::rename(&dir.join(TEMP_VERSION_FILE), &dir.join(VERSION_FILE))?;
-            File::open(dir)?.sync_all()?;
+            replace_durably(dir, VERSION_FILE, FORMAT)?;
         } else if !file_system::try_exists(&old_dir)? {
             return Ok(());
         }
@@ -94,6 +92,7 @@ fn belongs_to_new_store(name: &str) -> bool {
     let names = [
         VERSION_FILE,
         TEMP_VERSION_FILE,
+        VERIFY_CURSOR_FILE,
         LOCK_FILE,
         suspect::MARKER_FILE,
         PROGRESS_FILE,

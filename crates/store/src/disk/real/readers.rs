@@ -12,8 +12,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::{RwLock, RwLockWriteGuard};
 use rustix::io::Errno;
 
-use crate::disk::ReadFile;
+use crate::disk::{ReadFile, read_mode};
 use crate::file_system;
+
+/// The number of files among which the least recently read one is closed. Comparing all would take too long.
+const EVICTION_SAMPLE: usize = 16;
 
 /// The open files, by reader id. The lock is never held while a file is opened, read or closed.
 pub(super) struct FileCache {
@@ -62,10 +65,11 @@ impl FileCache {
         let mut files = self.files_mut();
         // Another thread may have opened the same file.
         let replaced = files.insert(id, CachedFile { file, last_read: now.into() });
-        let is_over_limit = files.len() > self.max_open;
-        let least_recent =
-            files.iter().min_by_key(|(_, entry)| entry.last_read.load(Ordering::Relaxed));
-        let oldest = least_recent.map(|(id, _)| *id).filter(|_| is_over_limit);
+        // The sample begins at another file each time.
+        let start = now.wrapping_mul(0x9e37_79b9_7f4a_7c15) % self.next_id.load(Ordering::Relaxed);
+        let sample = files.range(start..).chain(files.range(..start)).take(EVICTION_SAMPLE);
+        let least_recent = sample.min_by_key(|(_, entry)| entry.last_read.load(Ordering::Relaxed));
+        let oldest = least_recent.map(|(id, _)| *id).filter(|_| files.len() > self.max_open);
         [replaced, oldest.and_then(|oldest| files.remove(&oldest))]
     }
 
@@ -90,6 +94,18 @@ impl Reader {
         Ok(file)
     }
 
+    fn read_blocking(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.file()?.read_exact_at(buffer, offset).map_err(|error| {
+            let is_unreadable = Errno::from_io_error(&error) == Some(Errno::IO);
+            if is_unreadable || error.kind() == io::ErrorKind::UnexpectedEof {
+                let message = format!("{} can't be read at byte {offset}: {error}", self.name());
+                io::Error::new(io::ErrorKind::InvalidData, message)
+            } else {
+                error
+            }
+        })
+    }
+
     /// Adds the file name to a `NotFound` error.
     fn annotate_error(&self, error: io::Error) -> io::Error {
         match error.kind() {
@@ -105,21 +121,29 @@ impl Reader {
     }
 }
 
+/// Fills the buffer from the page cache, and returns whether that had everything. Some file systems always refuse.
+#[cfg(target_os = "linux")]
+fn read_cached(file: &File, buffer: &mut [u8], offset: u64) -> bool {
+    let (length, flags) = (buffer.len(), rustix::io::ReadWriteFlags::NOWAIT);
+    rustix::io::preadv2(file, &mut [io::IoSliceMut::new(buffer)], offset, flags) == Ok(length)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn read_cached(_: &File, _: &mut [u8], _: u64) -> bool {
+    false
+}
+
 impl ReadFile for Reader {
     fn length(&self) -> io::Result<u64> {
         Ok(file_system::metadata(&self.path).map_err(|error| self.annotate_error(error))?.len())
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.file()?.read_exact_at(buffer, offset).map_err(|error| {
-            let is_unreadable = Errno::from_io_error(&error) == Some(Errno::IO);
-            if is_unreadable || error.kind() == io::ErrorKind::UnexpectedEof {
-                let message = format!("{} can't be read at byte {offset}: {error}", self.name());
-                io::Error::new(io::ErrorKind::InvalidData, message)
-            } else {
-                error
-            }
-        })
+        read_mode::read(
+            buffer,
+            |buffer| self.cache.get(self.id).is_some_and(|file| read_cached(&file, buffer, offset)),
+            |buffer| self.read_blocking(buffer, offset),
+        )
     }
 
     #[cfg(target_os = "linux")]

@@ -18,6 +18,9 @@ fn full_disk_refuses_write_then_recovers() {
     let mut model = Model::new();
     for round in 0..300 {
         let fault = [Fault::FullCopyOnWrite, Fault::Full][round % 2];
+        if round >= 100 {
+            engine.upgrade_format();
+        }
         disk.fail_at(disk.calls() + u64::from(random.below(40)), fault);
         let (refused_batches, model_if_applied) = loop {
             let _ = random_maintenance(&engine, &mut random);

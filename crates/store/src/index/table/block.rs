@@ -2,18 +2,24 @@
 //!
 //! ```text
 //! entry   key length: u16, kind: u8, key, payload
-//! block   entries, start of each: u16, number of entries: u16, CRC-32C: u32
+//! body    entries, start of each: u16, number of entries: u16
+//! block   body, CRC-32C: u32                                             in format 2
+//!       | body or its LZ4 block, its size if compressed or 0: u16, CRC-32C: u32   in format 3
 //! ```
 
 use bytes::{Buf, BufMut, Bytes};
+use stator_core::protocol::store::RowSummary;
 
 use super::super::Entry;
+use super::TableFormat;
 use crate::log::Location;
 
 const ENTRY_HEADER_BYTES: usize = 3;
 const VALUE: u8 = 1;
 const LOCATION: u8 = 2;
 const DELETED: u8 = 3;
+/// A block is stored compressed only if that saves one in this many bytes.
+const MIN_SAVING_DIVISOR: usize = 8;
 
 #[derive(Default)]
 pub(super) struct BlockWriter {
@@ -27,17 +33,20 @@ impl BlockWriter {
         self.bytes.put_u16_le(key.len() as u16);
         let kind = match entry {
             Entry::Value(_) => VALUE,
-            Entry::Location(_) => LOCATION,
+            Entry::Location(..) => LOCATION,
             Entry::Deleted => DELETED,
         };
         self.bytes.put_u8(kind);
         self.bytes.put_slice(key);
         match entry {
             Entry::Value(value) => self.bytes.put_slice(value),
-            Entry::Location(location) => {
+            Entry::Location(location, summary) => {
                 self.bytes.put_u64_le(location.segment);
                 self.bytes.put_u64_le(location.offset);
                 self.bytes.put_u32_le(location.length);
+                if let Some(summary) = summary {
+                    self.bytes.put_slice(&summary.encode());
+                }
             }
             Entry::Deleted => {}
         }
@@ -48,11 +57,20 @@ impl BlockWriter {
     }
 
     /// Returns the encoded block and resets the writer.
-    pub(super) fn finish(&mut self, seed: u32) -> Vec<u8> {
+    pub(super) fn finish(&mut self, seed: u32, format: TableFormat) -> Vec<u8> {
         let mut bytes = std::mem::take(&mut self.bytes);
         let count = self.offsets.len() as u16;
         self.offsets.drain(..).for_each(|start| bytes.put_u16_le(start));
         bytes.put_u16_le(count);
+        if format != TableFormat::Plain {
+            let plain_len = bytes.len();
+            let compressed = (format == TableFormat::Compressed)
+                .then(|| lz4_flex::block::compress(&bytes))
+                .filter(|block| block.len() <= plain_len - plain_len / MIN_SAVING_DIVISOR);
+            let size = if compressed.is_some() { plain_len as u16 } else { 0 };
+            bytes = compressed.unwrap_or(bytes);
+            bytes.put_u16_le(size);
+        }
         let checksum = crc32c::crc32c_append(seed, &bytes);
         bytes.put_u32_le(checksum);
         bytes
@@ -66,15 +84,22 @@ pub(super) struct Block {
 
 impl Block {
     /// Returns `None` if the block is damaged.
-    pub(super) fn decode(mut bytes: Bytes, seed: u32) -> Option<Self> {
-        let body_len = bytes.len().checked_sub(4)?;
-        let checksum = bytes.split_off(body_len).get_u32_le();
-        if crc32c::crc32c_append(seed, &bytes) != checksum {
-            return None;
+    pub(super) fn decode(mut bytes: Bytes, seed: u32, has_size: bool) -> Option<Self> {
+        bytes.truncate(Self::verify(&bytes, seed)?);
+        let take_u16 =
+            |bytes: &mut Bytes| Some(bytes.split_off(bytes.len().checked_sub(2)?).get_u16_le());
+        if has_size && let size @ 1.. = take_u16(&mut bytes)? {
+            bytes = lz4_flex::block::decompress(&bytes, size.into()).ok()?.into();
         }
-        let count = bytes.split_off(body_len.checked_sub(2)?).get_u16_le();
+        let count = take_u16(&mut bytes)?;
         let offsets = bytes.split_off(bytes.len().checked_sub(2 * usize::from(count))?);
         Some(Self { entries: bytes, offsets })
+    }
+
+    /// Returns the size of the block without its checksum, or `None` if that doesn't match.
+    pub(super) fn verify(bytes: &[u8], seed: u32) -> Option<usize> {
+        let (body, checksum) = bytes.split_last_chunk()?;
+        (crc32c::crc32c_append(seed, body).to_le_bytes() == *checksum).then_some(body.len())
     }
 
     pub(super) fn len(&self) -> usize {
@@ -115,11 +140,14 @@ impl Block {
         let mut payload = self.entries.slice(start + ENTRY_HEADER_BYTES + key.len()..end);
         let entry = match self.entries[start + 2] {
             VALUE => Entry::Value(payload),
-            LOCATION => Entry::Location(Location {
-                segment: payload.try_get_u64_le().ok()?,
-                offset: payload.try_get_u64_le().ok()?,
-                length: payload.try_get_u32_le().ok()?,
-            }),
+            LOCATION => {
+                let location = Location {
+                    segment: payload.try_get_u64_le().ok()?,
+                    offset: payload.try_get_u64_le().ok()?,
+                    length: payload.try_get_u32_le().ok()?,
+                };
+                Entry::Location(location, RowSummary::decode(&payload))
+            }
             DELETED => Entry::Deleted,
             _ => return None,
         };

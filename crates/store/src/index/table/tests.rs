@@ -1,4 +1,4 @@
-use stator_core::protocol::store::Keyspace;
+use stator_core::protocol::store::{Keyspace, RowSummary};
 
 use super::*;
 use crate::disk::SimulatedDisk;
@@ -14,14 +14,21 @@ fn key(number: u32) -> Bytes {
 fn entry(number: u32) -> Entry {
     match number % 3 {
         0 => Entry::Value(vec![number as u8; number as usize % 500].into()),
-        1 => Entry::Location(Location { segment: number.into(), offset: 1 << 40, length: number }),
+        1 => Entry::Location(
+            Location { segment: number.into(), offset: 1 << 40, length: number },
+            RowSummary::decode(&[(number % 4 / 2) as u8; RowSummary::ENCODED_BYTES]),
+        ),
         _ => Entry::Deleted,
     }
 }
 
 /// A table with every even key.
 fn table(disk: &SimulatedDisk) -> Arc<Table> {
-    let mut table = TableWriter::create(disk, 1).expect("created");
+    table_in(disk, TableFormat::Compressed)
+}
+
+fn table_in(disk: &SimulatedDisk, format: TableFormat) -> Arc<Table> {
+    let mut table = TableWriter::create(disk, 1, format).expect("created");
     for number in (0..ENTRIES).map(|number| 2 * number) {
         table.push(key(number), &entry(number)).expect("written");
     }
@@ -30,7 +37,13 @@ fn table(disk: &SimulatedDisk) -> Arc<Table> {
 
 #[test]
 fn table_returns_exactly_written_entries() {
-    let table = table(&SimulatedDisk::new());
+    let formats = [TableFormat::Plain, TableFormat::Uncompressed, TableFormat::Compressed];
+    let tables = formats.map(|format| table_in(&SimulatedDisk::new(), format));
+    tables.iter().for_each(check_entries);
+    assert!(tables[2].bytes < tables[0].bytes / 2);
+}
+
+fn check_entries(table: &Arc<Table>) {
     for number in 0..2 * ENTRIES + 2 {
         let expected = (number % 2 == 0 && number < 2 * ENTRIES).then(|| entry(number));
         assert_eq!(table.get(&key(number)).expect("read"), expected, "{number}");
@@ -56,7 +69,8 @@ fn filter_has_few_false_positives() {
 #[test]
 fn corrupt_bytes_are_detected() {
     let disk = SimulatedDisk::new();
-    let bytes = table(&disk).bytes as usize;
+    let table = table(&disk);
+    let bytes = table.bytes as usize;
     let expected: Vec<_> =
         (0..ENTRIES).map(|number| (key(2 * number), entry(2 * number))).collect();
     for offset in (0..bytes).step_by(997).chain(bytes - FOOTER_BYTES..bytes) {
@@ -65,6 +79,7 @@ fn corrupt_bytes_are_detected() {
             .and_then(|table| Arc::new(table).entries(&[]).collect::<io::Result<Vec<_>>>());
         let error = result.expect_err("damaged");
         assert!(matches!(error.kind(), io::ErrorKind::InvalidData), "{offset}: {error:?}");
+        assert!(table.verify(0).and_then(|offset| table.verify(offset)).is_err(), "{offset}");
         disk.flip_bit("1.table", offset);
     }
     let entries = Arc::new(Table::open(&disk, 1).expect("intact")).entries(&[]);

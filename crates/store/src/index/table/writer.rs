@@ -6,7 +6,7 @@ use bytes::{BufMut, Bytes};
 
 use super::block::BlockWriter;
 use super::filter::{self, Filter};
-use super::{MAGIC, Table, checksum_seed, directory_checksum, name};
+use super::{MAGICS, Table, TableFormat, checksum_seed, directory_checksum, name};
 use crate::disk::{Disk, WriteFile};
 use crate::index::{Entry, is_object};
 
@@ -17,26 +17,29 @@ const WRITE_BUFFER_BYTES: usize = 256 * 1024;
 pub(crate) struct TableWriter<'a> {
     disk: &'a dyn Disk,
     number: u64,
+    format: TableFormat,
     file: Box<dyn WriteFile>,
     block: BlockWriter,
     /// Finished blocks that have not been written yet.
     buffer: Vec<u8>,
     written: u64,
     is_synced: bool,
-    /// The last key and the end of each block.
+    /// The upper bound and the end of each block.
     block_index: Vec<u8>,
     block_count: u32,
     hashes: Vec<u64>,
     objects: u64,
+    log_bytes: u64,
     first_key: Option<Bytes>,
     last_key: Bytes,
 }
 
 impl<'a> TableWriter<'a> {
-    pub(crate) fn create(disk: &'a dyn Disk, number: u64) -> io::Result<Self> {
+    pub(crate) fn create(disk: &'a dyn Disk, number: u64, format: TableFormat) -> io::Result<Self> {
         Ok(Self {
             disk,
             number,
+            format,
             file: disk.create(&name(number))?,
             block: BlockWriter::default(),
             buffer: Vec::new(),
@@ -46,6 +49,7 @@ impl<'a> TableWriter<'a> {
             block_count: 0,
             hashes: Vec::new(),
             objects: 0,
+            log_bytes: 0,
             first_key: None,
             last_key: Bytes::new(),
         })
@@ -54,14 +58,16 @@ impl<'a> TableWriter<'a> {
     /// Appends an entry. Keys must be pushed in ascending order.
     pub(crate) fn push(&mut self, key: Bytes, entry: &Entry) -> io::Result<()> {
         debug_assert!(self.last_key < key, "a table's keys ascend");
+        if self.block.len() >= BLOCK_BYTES {
+            let last_key = self.last_key.clone();
+            self.finish_block(separator(&last_key, &key));
+        }
         self.block.push(&key, entry);
+        self.log_bytes += entry.location().map_or(0, |location| u64::from(location.length));
         self.hashes.push(filter::hash(&key));
         self.objects += u64::from(is_object(&key, entry));
         self.first_key.get_or_insert_with(|| key.clone());
         self.last_key = key;
-        if self.block.len() >= BLOCK_BYTES {
-            self.finish_block();
-        }
         if self.buffer.len() >= WRITE_BUFFER_BYTES { self.flush_buffer() } else { Ok(()) }
     }
 
@@ -70,10 +76,10 @@ impl<'a> TableWriter<'a> {
         self.written + self.buffer.len() as u64
     }
 
-    fn finish_block(&mut self) {
-        let block = self.block.finish(checksum_seed(self.number, self.bytes()));
+    fn finish_block(&mut self, upper_bound: &[u8]) {
+        let block = self.block.finish(checksum_seed(self.number, self.bytes()), self.format);
         self.buffer.extend_from_slice(&block);
-        put_key(&mut self.block_index, &self.last_key);
+        put_key(&mut self.block_index, upper_bound);
         let end = self.bytes();
         self.block_index.put_u64_le(end);
         self.block_count += 1;
@@ -97,24 +103,34 @@ impl<'a> TableWriter<'a> {
 
     /// Makes the table's contents durable. The caller must sync the directory.
     pub(crate) fn finish(mut self) -> io::Result<Table> {
-        if self.block.len() > 0 {
-            self.finish_block();
-        }
+        self.finish_block(&self.last_key.clone());
         let directory_offset = self.bytes();
         let mut directory = Vec::new();
         put_key(&mut directory, self.first_key.as_deref().expect("no table is empty"));
+        let is_packed = self.format != TableFormat::Plain;
+        if is_packed {
+            directory.put_u64_le(self.log_bytes);
+        }
         directory.put_u32_le(self.block_count);
         directory.put_slice(&self.block_index);
         directory.put_slice(&Filter::build(&self.hashes));
         let fields = [directory_offset.to_le_bytes(), self.objects.to_le_bytes()].concat();
         let checksum = directory_checksum(self.number, &directory, &fields);
-        for part in [&directory[..], &fields, &checksum.to_le_bytes(), MAGIC] {
+        for part in
+            [&directory[..], &fields, &checksum.to_le_bytes(), MAGICS[usize::from(is_packed)]]
+        {
             self.buffer.extend_from_slice(part);
         }
         self.flush_buffer()?;
         self.file.sync()?;
-        Table::open(self.disk, self.number)
+        Ok(Table { log_bytes: self.log_bytes, ..Table::open(self.disk, self.number)? })
     }
+}
+
+/// A short key that is at least `last`, and below `next`. Keys begin with a hash, so a few bytes usually suffice.
+fn separator<'a>(last: &'a [u8], next: &'a [u8]) -> &'a [u8] {
+    let common = last.iter().zip(next).take_while(|(a, b)| a == b).count();
+    if common + 1 < next.len() { &next[..=common] } else { last }
 }
 
 fn put_key(bytes: &mut Vec<u8>, key: &[u8]) {
