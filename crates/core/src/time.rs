@@ -205,6 +205,11 @@ impl Stamp {
         Self(self.0.saturating_add(1))
     }
 
+    /// The highest stamp below this one.
+    pub const fn previous(self) -> Self {
+        Self(self.0.saturating_sub(1))
+    }
+
     /// Mints a stamp for an event at `wall`, greater than every stamp in `seen`. For a write, `seen` holds
     /// the shard's last stamp, the stored version's stamp and the stamp in the writer's context (safety rule
     /// 7).

@@ -11,7 +11,7 @@ mod update;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use stator_core::object::{Container, Content, ObjectKey, ObjectState};
+use stator_core::object::{Cell, Container, Content, Entry, ObjectKey, ObjectState};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::members::IndexQuery;
 use stator_core::protocol::request::{
@@ -163,6 +163,28 @@ impl<'a> TypedObject<'a> {
 
     /// Counts the members, stopping early once there are at least `threshold`.
     pub(crate) async fn count(&self, threshold: usize) -> Result<usize, Error> {
+        let count = self.count_once(threshold).await?;
+        if count > 0 || self.head.container(self.db.now()).is_none() {
+            return Ok(count);
+        }
+        // A count reads the members at different times, so it can miss all of a set whose members keep being replaced.
+        // Each insertion first writes the head. One that had done so before the first count shows in the second.
+        let count = Box::pin(self.count_once(threshold)).await?;
+        Ok(if count == 0 { Box::pin(self.has_new_insertion()).await?.into() } else { count })
+    }
+
+    /// Whether an insertion into this collection has begun since its head was read.
+    async fn has_new_insertion(&self) -> Result<bool, Error> {
+        let (current, now) = (TypedObject::read(self.db, self.key).await?, self.db.now());
+        let Some(container) = current.head.container(now) else { return Ok(false) };
+        let is_new = |entry: &Entry| {
+            entry.cell == Cell::Head(container) && !self.reply.state.vector().covers(entry.dot)
+        };
+        Ok(self.head.container(now) == Some(container)
+            && current.reply.state.entries().iter().any(is_new))
+    }
+
+    async fn count_once(&self, threshold: usize) -> Result<usize, Error> {
         let Some(container) = self.head.container(self.db.now()) else { return Ok(0) };
         let (mut count, mut after, mut may_use_index) = (0, None, true);
         loop {

@@ -147,8 +147,12 @@ impl Change {
         let head = Head::from_state(state);
         let is_disputed =
             |sibling: &Sibling| sibling.live(wall).is_none() && sibling.live(undisputed).is_some();
-        has_expired(&head, state, wall)
-            && (!has_expired(&head, state, undisputed) || state.siblings().iter().any(is_disputed))
+        let has_disputed_sibling = state.siblings().iter().any(is_disputed);
+        if has_expired(&head, state, wall) {
+            has_disputed_sibling || !has_expired(&head, state, undisputed)
+        } else {
+            has_disputed_sibling && head.value.is_none()
+        }
     }
 
     /// Adds the edits for an update of a slot, or of the whole row.

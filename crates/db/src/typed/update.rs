@@ -16,6 +16,7 @@ use stator_core::object::{Amount, Cell, Container, Entry, ObjectKey, ObjectState
 use stator_core::protocol::request::{
     GetResponse, NewValue, Outcome, Precedence, PutResponse, RequestError,
 };
+use stator_core::quorum::{QuorumMode, QuorumOptions};
 use stator_core::time::{Stamp, WallTime};
 use stator_core::types::{
     Change, Document, Edit, Head, Kind, Seen, TypeError, Update, check_tallies, member_rank,
@@ -255,11 +256,19 @@ impl<'a> Updater<'a> {
     /// a time to live, the last removal has already reset it, which saves the check for members.
     async fn refills_with_new_expiry(&self, object: &TypedObject<'_>) -> bool {
         let bucket_expiry = self.db.expires_at(self.key.bucket(), Expiry::Default);
-        !matches!(self.update, Update::Set(_))
+        let may_need_expiry = !matches!(self.update, Update::Set(_))
             && self.expires_at.or(bucket_expiry).is_some()
             && self.expires_at != object.head.expires_at
-            && object.head.container(self.db.now()) == self.update.kind().container()
-            && object.is_empty_collection().await == Ok(true)
+            && object.head.container(self.db.now()) == self.update.kind().container();
+        // A minority may lack members, which would then expire.
+        let n = self.db.node.view().bucket(self.key.bucket()).fixed.n;
+        if !may_need_expiry || 2 * u32::from(object.reply.replicas.primaries) <= u32::from(n) {
+            return false;
+        }
+        let quorum = QuorumOptions { mode: Some(QuorumMode::Strict), ..self.db.quorum };
+        let db = self.db.first_attempt().with_quorum(quorum);
+        TypedObject::new(&db, self.key, object.reply.clone()).is_empty_collection().await
+            == Ok(true)
     }
 
     fn check_tallies(&self, change: &Change, since: WallTime) -> Result<(), TypeError> {

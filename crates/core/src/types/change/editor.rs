@@ -73,6 +73,10 @@ impl Editor<'_, '_> {
         } else if has_expired {
             self.remove_expired(&head);
         } else if head.value.is_none() {
+            if !is_last_write_wins {
+                // Readers don't see an expired sibling, so it must not become a counter's base.
+                self.retain_live_siblings(&head);
+            }
             // A collection that a put outranks may still be confirmed, and then needs its expiry.
             let has_head = self.state.has_collection_head();
             self.state.take_entries(|entry| {
@@ -89,13 +93,17 @@ impl Editor<'_, '_> {
         if self.state.rule() == ConflictRule::LastWriteWins {
             return self.clear(None);
         }
+        self.retain_live_siblings(head);
+        self.clear_entries(None);
+    }
+
+    fn retain_live_siblings(&mut self, head: &Head) {
         let siblings = head.independent_siblings(self.state);
         let live_dots: Vec<Dot> = siblings
             .filter(|sibling| sibling.live(self.minter.wall).is_some())
             .map(|sibling| sibling.dot)
             .collect();
         self.state.retain_siblings(&live_dots);
-        self.clear_entries(None);
     }
 
     fn clear_entries(&mut self, slot: Option<&Bytes>) {
@@ -214,6 +222,11 @@ impl Editor<'_, '_> {
                 });
                 if self.change.keeps_rank {
                     since = previous.iter().map(head_rank::of).fold(head_rank::LOWEST, Stamp::max);
+                    // The first head of a new collection stays until the confirmation, whose floor must spare its members.
+                    let first = previous.into_iter().min_by_key(|entry| entry.stamp);
+                    if let Some(first) = first.filter(|_| since == head_rank::LOWEST) {
+                        self.state.add_entry(first);
+                    }
                 }
                 match (cell, current) {
                     (Cell::Min(new), Some(Document::Min(old))) => Cell::Min(new.min(old)),
@@ -231,21 +244,12 @@ impl Editor<'_, '_> {
 
     /// Writes the expiry of a collection, if this insertion creates it.
     fn write_collection_expiry(&mut self, container: Container) {
-        let head = Head::from_state(self.state);
+        let is_new = Head::from_state(self.state).value != Some(Document::empty(container));
         let mut cells = self.state.entries().iter().map(|entry| &entry.cell);
-        let is_needed = if head.value == Some(Document::empty(container)) {
-            // A head that was rewritten during a delete survives it, but its expiry doesn't.
-            let is_leftover = |entry: &Entry| {
-                entry.since != head_rank::LOWEST && head_rank::is_unconfirmed(entry, head.floor)
-            };
-            self.change.expires_at.is_some()
-                && !cells.any(|cell| matches!(cell, Cell::Expiry(_)))
-                && self.row().live_entries().all(is_leftover)
-        } else {
-            // The expiry of an earlier type must not apply to this one.
-            self.change.expires_at.is_some()
-                || cells.any(|cell| matches!(cell, Cell::Expiry(Some(_))))
-        };
+        // The expiry of an earlier type must not apply to this one.
+        let is_needed = is_new
+            && (self.change.expires_at.is_some()
+                || cells.any(|cell| matches!(cell, Cell::Expiry(Some(_)))));
         if is_needed {
             let (dot, scope) = ((self.minter.next_dot)(), head_rank::expiry_scope(container));
             self.add(dot, scope, None, Cell::Expiry(self.change.expires_at));
@@ -253,13 +257,14 @@ impl Editor<'_, '_> {
     }
 
     /// Replaces the expiry of a collection that the writer found empty. Another client may have refilled and renewed it
-    /// since, so the new entry is stamped just above the writer's read, and loses to every later one.
+    /// through other replicas since, so the new entry is stamped just above the writer's read, and loses to every later one.
     fn reset_emptied_expiry(&mut self, container: Option<Container>, cell: Cell) {
         let change = self.change;
         let (Some(container), Some(seen)) = (container, &change.seen) else { return };
-        self.state.take_entries(|entry| {
-            matches!(entry.cell, Cell::Expiry(_)) && change.has_seen(entry.dot)
-        });
+        if !self.state.entries().iter().all(|entry| change.has_seen(entry.dot)) {
+            return;
+        }
+        self.state.take_entries(|entry| matches!(entry.cell, Cell::Expiry(_)));
         let (dot, stamp) = ((self.minter.next_dot)(), seen.state.newest_stamp().next());
         let since = head_rank::expiry_scope(container);
         self.state.add_entry(Entry { dot, stamp, since, slot: None, cell });
@@ -283,9 +288,11 @@ impl Editor<'_, '_> {
                 && Some(entry.stamp) < written_at
         });
         // A floor deletes the old type's members. It would also delete those of a collection that is not new.
-        if let Some(floor) = old_types.iter().map(|entry| entry.stamp).max()
+        if let Some(old_stamp) = old_types.iter().map(|entry| entry.stamp).max()
             && old_rank == head_rank::LOWEST
         {
+            let floor =
+                previous.iter().map(|entry| entry.stamp.previous()).fold(old_stamp, Stamp::min);
             let markers = self.state.take_entries(|entry| entry.cell.is_marker());
             self.add_marker(None, markers, floor);
             rank = rank.max(floor.next());

@@ -20,10 +20,21 @@ use stator_db::{Db, Expiry, KeyLock, Mutation, Node, Put, json};
 use super::counters::overwrite;
 use super::{Drill, SimulatedNode, add, durable_object, in_field, key, run_drill};
 
-/// A node that refuses all puts after the first few.
+/// Runs before each operation, and gets its number.
+type Hook = for<'a> fn(&'a SimulatedNode, &Operation, usize) -> BoxFuture<'a, ()>;
+
+/// A node that refuses all puts after the first few, or lets another client act between operations.
 struct FailingNode {
     node: SimulatedNode,
     puts_left: AtomicUsize,
+    hook: Option<Hook>,
+    operations: AtomicUsize,
+}
+
+impl FailingNode {
+    fn new(node: SimulatedNode, puts: usize, hook: Option<Hook>) -> Self {
+        Self { node, puts_left: puts.into(), hook, operations: 0.into() }
+    }
 }
 
 impl Node for FailingNode {
@@ -35,7 +46,14 @@ impl Node for FailingNode {
         if matches!(operation, Operation::Put(_)) && !take_put() {
             return ready(Err(RequestError::Overloaded)).boxed();
         }
-        self.node.request(operation, timeout)
+        let number = self.operations.fetch_add(1, Ordering::Relaxed);
+        let before = self.hook.map(|hook| hook(&self.node, &operation, number));
+        Box::pin(async move {
+            if let Some(before) = before {
+                before.await;
+            }
+            self.node.request(operation, timeout).await
+        })
     }
 
     fn enable_types(&self, timeout: Duration) -> BoxFuture<'_, AdminResult> {
@@ -82,7 +100,7 @@ fn update_until_failure(
 ) -> Result<(), Outcome> {
     let key = key.clone();
     drill.call_node(node, async move |node| {
-        let node = FailingNode { node, puts_left: puts.into() };
+        let node = FailingNode::new(node, puts, None);
         let quorum = QuorumOptions { w: Some(Level::Count(1)), ..QuorumOptions::default() };
         let db = Db::new(&node, Duration::from_secs(2), 1 << 20).with_quorum(quorum);
         db.update(&key, &update, expiry).await.map(drop).map_err(|error| error.outcome())
@@ -335,7 +353,7 @@ fn failed_insertion_keeps_renewed_plain_value() {
             for (key, puts) in keys.iter().zip([1, 3]) {
                 let (key, node) = (key.clone(), inserting);
                 let result = drill.call_node(node, async move |node| {
-                    let node = FailingNode { node, puts_left: puts.into() };
+                    let node = FailingNode::new(node, puts, None);
                     let one = Some(Level::One);
                     let quorum = QuorumOptions { r: one, w: one, ..QuorumOptions::default() };
                     let db = Db::new(&node, Duration::from_secs(2), 1 << 20).with_quorum(quorum);
@@ -368,25 +386,24 @@ fn new_collection_frees_expired_plain_value() {
 fn refilled_collection_has_the_expiry_of_the_refill() {
     for bucket in ["default", "redis.0"] {
         run_drill(3, 1, |drill| {
-            let [refilled, extended, renewed] =
-                ["refilled", "extended", "renewed"].map(|name| key(bucket, name));
+            let [refilled, extended, divided] =
+                ["refilled", "extended", "divided"].map(|name| key(bucket, name));
             let soon = Expiry::At(drill.in_seconds(200));
-            for key in [&refilled, &extended, &renewed] {
+            for key in [&refilled, &extended, &divided] {
                 drill.update(0, key, member("a", true), Expiry::Never);
             }
-            for key in [&refilled, &renewed] {
+            for key in [&refilled, &divided] {
                 drill.update(0, key, member("a", false), Expiry::Never);
             }
             for key in [&refilled, &extended] {
                 drill.update(0, key, member("b", true), soon);
             }
-            // A refill that comes second by the clock doesn't undo a renewal that it hasn't seen.
+            // A minority can't know that the collection is empty.
             drill.wait(1);
             drill.split(&[2], 30);
             drill.wait(15);
-            drill.update(0, &renewed, member("b", true), Expiry::Never);
-            drill.write(0, &renewed, Mutation::Renew(None)).expect("renewed");
-            let name = renewed.clone();
+            drill.update(0, &divided, member("b", true), Expiry::Never);
+            let name = divided.clone();
             let refill = async move |db: Db<'_>| {
                 let one = Some(Level::One);
                 let db =
@@ -397,7 +414,7 @@ fn refilled_collection_has_the_expiry_of_the_refill() {
             drill.wait(240);
             assert_eq!(drill.get(1, &refilled).as_deref(), Ok(""));
             assert_eq!(drill.get(1, &extended).as_deref(), Ok(r#"["a","b"]"#));
-            assert_eq!(drill.get(1, &renewed).as_deref(), Ok(r#"["b","c"]"#));
+            assert_eq!(drill.get(1, &divided).as_deref(), Ok(r#"["b","c"]"#));
         });
     }
 }
@@ -431,5 +448,88 @@ fn put_of_another_type_is_refused_if_members_are_newer_than_its_context() {
             assert_eq!(result.map_err(|error| error.outcome()), expected, "case {index}");
             assert_eq!(drill.get(2, &key).as_deref(), Ok(kept.unwrap_or(r#"["z"]"#)));
         }
+    });
+}
+
+#[test]
+fn members_that_survived_a_delete_keep_their_expiry() {
+    run_drill(3, 1, |drill| {
+        let key = key("default", "key");
+        drill.update(0, &key, member("a", true), Expiry::Never);
+        let name = key.clone();
+        let response = drill.call(0, async move |db| db.get(&name).await).expect("read");
+        drill.update(0, &key, member("b", true), Expiry::Never);
+        assert!(overwrite(drill, 0, &key, response.context, false));
+        drill.update(0, &key, member("c", true), Expiry::At(drill.in_seconds(5)));
+        drill.wait(10);
+        assert_eq!(drill.get(1, &key).as_deref(), Ok(r#"["b","c"]"#));
+    });
+}
+
+/// Before each of the insertion's operations, another client replaces the set's only member.
+#[test]
+fn set_that_is_never_empty_keeps_its_expiry() {
+    fn replace<'a>(node: &'a SimulatedNode, _: &Operation, number: usize) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let (db, key) = (Db::new(node, Duration::from_secs(2), 1 << 20), key("default", "key"));
+            for (name, is_inserted) in [(number + 1, true), (number, false)] {
+                let update = Update::Members([(name.to_string().into(), is_inserted)].into());
+                db.update(&key, &update, Expiry::Never).await.expect("the update succeeds");
+            }
+        })
+    }
+    run_drill(3, 1, |drill| {
+        let (key, soon) = (key("default", "key"), Expiry::At(drill.in_seconds(60)));
+        // Removed members make a count take several reads.
+        for is_inserted in [true, false] {
+            let names = (0..3_000).map(|name| (format!("old{name}").into(), is_inserted));
+            drill.update(0, &key, Update::Members(names.collect()), Expiry::Never);
+        }
+        drill.update(0, &key, member("0", true), Expiry::Never);
+        let name = key.clone();
+        let insert = async move |node| {
+            let node = FailingNode::new(node, usize::MAX, Some(replace));
+            let db = Db::new(&node, Duration::from_secs(2), 1 << 20);
+            db.update(&name, &member("late", true), soon).await.map(drop)
+        };
+        assert_eq!(drill.call_node(1, insert), Ok(()));
+        drill.wait(70);
+        assert!(drill.get(1, &key).expect("read").contains("late"));
+    });
+}
+
+/// The heads are written in the order map, set, map. The map's first field is confirmed last.
+#[test]
+fn confirmation_spares_members_of_concurrent_insertion() {
+    run_drill(3, 1, |drill| {
+        let key = key("default", "key");
+        let named = |name: &'static str| Update::Fields([(name.into(), Some(add(1)))].into());
+        assert!(update_until_failure(drill, 0, &key, named("f"), Expiry::Never, 2).is_err());
+        drill.split(&[2], 20);
+        drill.wait(15);
+        assert!(update_until_failure(drill, 2, &key, member("b", true), Expiry::Never, 1).is_err());
+        drill.wait(90);
+        drill.update(0, &key, named("g"), Expiry::Never);
+        assert_eq!(drill.get(1, &key).as_deref(), Ok(r#"{"f":1,"g":1}"#));
+    });
+}
+
+#[test]
+fn context_of_typed_put_covers_it() {
+    run_drill(3, 1, |drill| {
+        let (key, mut context) = (key("default", "key"), None);
+        let set = |name: &'static str| Document::Set([name.into()].into());
+        for (document, text) in
+            [(set("a"), r#"["a"]"#), (set("b"), r#"["b"]"#), (Document::Counter(7.into()), "7")]
+        {
+            let put =
+                Put::new(key.clone(), context, json::to_value(&document, None), Expiry::Never);
+            context = Some(
+                drill.call(0, async |db| db.put(put).await).expect("the put succeeds").context,
+            );
+            assert_eq!(drill.get(1, &key).as_deref(), Ok(text));
+        }
+        assert!(overwrite(drill, 0, &key, context, false));
+        assert_eq!(drill.get(1, &key).as_deref(), Ok(""));
     });
 }

@@ -416,16 +416,18 @@ fn repeated_first_increment_does_not_count_twice_in_restored_counter() {
     });
 }
 
-/// Readers see equal siblings as one number, which lives as long as the last of them.
+/// Readers see equal siblings as one number, which lives as long as the last of them. They don't see an expired one.
 #[test]
 fn counter_adds_to_equal_siblings_once() {
     run_drill(3, 1, |drill| {
         let key = key("default", "key");
-        for expiry in [Expiry::At(drill.in_seconds(10)), Expiry::Never] {
-            let value = Value { bytes: "42".into(), metadata: Metadata::default() };
+        let [expired, soon] = [1, 10].map(|seconds| Expiry::At(drill.in_seconds(seconds)));
+        for (number, expiry) in [("3", expired), ("42", soon), ("42", Expiry::Never)] {
+            let value = Value { bytes: number.into(), metadata: Metadata::default() };
             let put = Put::new(key.clone(), None, value, expiry);
             drill.call(0, async |db| db.put(put).await).expect("the put succeeds");
         }
+        drill.wait(2);
         drill.update(0, &key, add(1), Expiry::Never);
         for _ in 0..2 {
             assert_eq!(drill.get(1, &key).as_deref(), Ok("43"));
