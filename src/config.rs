@@ -58,7 +58,7 @@ pub(crate) const SETTINGS: &[SettingSpec] = &[
     SettingSpec { name: "max_buckets", default: "10000" },
     SettingSpec { name: "max_hint_bytes", default: "8589934592" },
     SettingSpec { name: "cache_bytes", default: "" },
-    SettingSpec { name: "scrub_interval", default: "3600" },
+    SettingSpec { name: "scrub_interval", default: "168h" },
     SettingSpec { name: "change_retention", default: "86400" },
     SettingSpec { name: "background_bytes_per_second", default: "134217728" },
     SettingSpec { name: "disk_reserve", default: "" },

@@ -116,7 +116,7 @@ pub(crate) struct ServeArgs {
     /// machine's memory]
     #[arg(long, value_name = "SIZE")]
     pub(crate) cache_bytes: Option<String>,
-    /// How often to read and verify every stored object, such as 12h; the default unit is seconds
+    /// The time over which all stored data is read and verified, such as 12h; the default unit is seconds
     #[arg(long, value_name = "TIME")]
     pub(crate) scrub_interval: Option<String>,
     /// How long a change feed reader may be offline and still resume, such as 72h; the default unit is

@@ -10,7 +10,7 @@
 //! several parts, and `write_state` updates all of them on every write.
 //!
 //! ```text
-//! operations   read, write, merge, strong, listing, garbage, damage, dropped, maintenance
+//! operations   read, write, merge, strong, listing, garbage, damage, dropped, maintenance, warmups
 //! parts        actors, buffer, cache, commits, trees (with buckets), scrub, quarantine (with lost), rounds,
 //!              expiry and collecting (with marks), key_index, member_index, changes
 //! views        rows (with copying and streaming), members
@@ -49,6 +49,7 @@ mod streaming;
 mod strong;
 mod summary;
 mod trees;
+mod warmups;
 mod write;
 
 pub(crate) use actors::Actors;
@@ -56,7 +57,7 @@ pub(crate) use buffer::Buffer;
 pub use changes::{ChangeLogs, LogSettings, change_log_rows};
 pub use collecting::Candidates;
 pub use commits::{CommitQueue, Waiter};
-pub use copying::{CopyPage, read_ahead};
+pub use copying::{CopyPage, warm_copy};
 pub use dropped::InspectionStep;
 pub use expiry::ExpiryOutcome;
 pub use garbage::{Agreement, Decision};
@@ -68,10 +69,12 @@ pub use quarantine::{drop_lost_objects, mark_quarantined, quarantine_row};
 pub use record::{decode_record, encode_record};
 pub(crate) use rounds::MAX_BALLOT_LEAD;
 pub use rounds::{RoundRecord, Rounds, decode_entry, entry_key, may_have_collected};
-pub use scrub::ScrubProgress;
+pub(crate) use rows::Rows;
+pub use scrub::{ScrubPage, ScrubProgress};
 pub use streaming::MAX_STREAM_OBJECTS;
 pub use summary::summarize;
 pub use trees::snapshot::{delete_snapshot, snapshot_rows};
+pub use warmups::{Need, warm_objects, warm_tokens};
 pub use write::{MAX_SIBLING_BYTES, MintError, MintedWrite, Stamps, Write};
 
 pub use crate::object::StoreKey;
@@ -88,8 +91,9 @@ use self::member_index::MemberIndexes;
 use self::members::Members;
 use self::quarantine::Quarantine;
 use self::read::OldState;
-use self::rows::{ObjectBuffer, Rows};
+use self::rows::ObjectBuffer;
 use self::scrub::Scrub;
+use self::summary::summarize_state;
 use self::trees::{ObjectCounts, Trees};
 use crate::collections::KeyHasher;
 use crate::encoded::{EncodedState, Manifest};
@@ -99,7 +103,7 @@ use crate::object::{BucketName, ObjectKey, ObjectState};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{Effects, Ticket};
 use crate::protocol::status::CacheCounts;
-use crate::protocol::store::{Batch, Keyspace, ReadStore};
+use crate::protocol::store::{Batch, Keyspace, LARGE_VALUE_BYTES, ReadStore};
 use crate::protocol::stored::StorageUsage;
 use crate::random::Random;
 use crate::time::Now;
@@ -232,7 +236,7 @@ impl Replica {
 
     /// The objects in the store, overlaid with the unsynced writes.
     pub(crate) const fn rows<'a>(&'a self, store: &'a dyn ReadStore) -> Rows<'a> {
-        Rows::new(&self.buffer, store)
+        Rows::new(&self.buffer, &self.quarantine, store)
     }
 
     const fn members<'a>(&'a self, store: &'a dyn ReadStore) -> Members<'a> {
@@ -293,6 +297,11 @@ impl Replica {
                 store_key.as_bytes().clone(),
                 encode_record(store_key, key, encoded),
             );
+            if encoded.as_bytes().len() >= LARGE_VALUE_BYTES {
+                batch.summary =
+                    summarize_state(key, encoded, summary.digest, summary.values, decoded)
+                        .map(Box::new);
+            }
             let needs_state = encoded.as_bytes().len() > MAX_CACHED_STATE_BYTES
                 || is_indexed
                 || self.quarantine.contains(store_key)

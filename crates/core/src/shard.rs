@@ -8,14 +8,15 @@
 //! state (`shared`) for the duration of a step.
 //!
 //! ```text
-//! routing   requests, postpone, messages, serve, changes, copying, status, control, background
+//! routing   cold, requests, postpone, messages, serve, changes, copying, status, control, background
 //! parts     strong, tasks (with collect and transfer), handoff, scrub, expiry, inspection, rounds, witness,
-//!           probing
+//!           probing, parking
 //! ```
 
 mod after_sync;
 mod background;
 mod changes;
+mod cold;
 mod collect;
 mod control;
 mod copying;
@@ -23,9 +24,9 @@ mod expiry;
 mod handoff;
 mod inspection;
 mod messages;
+mod parking;
 mod postpone;
 mod probing;
-mod read_ahead;
 mod requests;
 mod rounds;
 mod scrub;
@@ -49,6 +50,7 @@ use self::background::WorkKind;
 use self::expiry::Expirer;
 use self::handoff::Handoff;
 use self::inspection::Inspections;
+use self::parking::Parking;
 use self::probing::Prober;
 use self::rounds::{LostRounds, request_rounds};
 use self::scrub::Scrubber;
@@ -68,7 +70,7 @@ use crate::object::context::Sealer;
 use crate::peers::probes::PROBE_INTERVAL;
 use crate::protocol::changes::CHANGE_RETENTION;
 use crate::protocol::collect::COLLECT_INTERVAL;
-use crate::protocol::effect::{Effect, Effects, Input, Ticket, Timer};
+use crate::protocol::effect::{Effect, Effects, Input, Ticket, Timer, WarmupId};
 use crate::protocol::mark::Mark;
 use crate::protocol::message::RequestId;
 use crate::protocol::request::{NewValue, Precedence, PutRequest};
@@ -101,11 +103,12 @@ pub struct ShardConfig {
     pub hint_limits: HintLimits,
     /// Capacity of the object cache, in bytes.
     pub cache_bytes: u64,
-    /// How often the scrub reads every object, to verify its checksum and its tree.
+    /// How often the scrub checks each partition's tree against its rows.
     pub scrub_interval: Duration,
     /// Maximum bytes read per scrub step. At least one object is always read.
     pub max_scrub_bytes: u64,
-    /// Whether scans request an [`Effect::ReadAhead`] before each page. Only useful with a real disk.
+    /// Whether reads that would wait for the disk first request an [`Effect::Warm`]. The caller must then use
+    /// [`Shard::take_resumed`].
     pub read_ahead: bool,
     /// How long garbage waits for a collection round. Also the minimum interval between passes over a
     /// partition (rule 13, collection).
@@ -161,6 +164,7 @@ pub struct Shard {
     /// Whether this node is still connecting to any peer that requests may need.
     is_connecting: bool,
     forwarded: ForwardedPuts,
+    parking: Parking,
     strong: StrongKeys,
     unsent_responses: UnsentResponses,
     query_responses: AfterSync,
@@ -195,6 +199,7 @@ impl Shard {
             postponed: BTreeMap::new(),
             is_connecting: true,
             forwarded: ForwardedPuts::default(),
+            parking: Parking::default(),
             strong: StrongKeys::new(random.child("strong keys")),
             unsent_responses: UnsentResponses::default(),
             query_responses: AfterSync::default(),
@@ -219,14 +224,16 @@ impl Shard {
         let env = &mut Env { now, store, out };
         self.shared.replica.set_time(now);
         match input {
-            Input::Client(request) => self.on_client(request, env),
-            Input::Peer { from, message } => {
-                self.shared.peers.clear_suspicion(from);
-                if message.is_response() {
-                    self.record_response(now.instant, from, &message);
+            Input::Client(_) | Input::Peer { .. } => {
+                if let Input::Peer { from, message } = &input {
+                    self.shared.peers.clear_suspicion(*from);
+                    if message.is_response() {
+                        self.record_response(now.instant, *from, message);
+                    }
                 }
-                self.on_peer(from, message, env);
+                self.run_or_park(input, env);
             }
+            Input::Resumed(input) => self.run(*input, env),
             Input::NotSent { to, message } => {
                 if !message.is_response() {
                     self.on_not_sent(message.request_id(), to, env);
@@ -272,15 +279,39 @@ impl Shard {
                 self.wake_postponed(env);
             }
             Input::Synced(ticket, mark) => self.on_synced(ticket, mark, env),
-            Input::ReadAhead(scan) => self.on_read_ahead(scan, env),
+            Input::Warmed(WarmupId::Scan(scan)) => self.on_read_ahead(scan, env),
+            Input::Warmed(WarmupId::Parked(id)) => self.parking.on_warmed(now.instant, id),
+            Input::Damaged(key) => self.shared.replica.check_object(&key, env.store, env.out),
             Input::Timer(timer) => self.on_timer(timer, env),
             Input::View(view) => self.on_view(view, env),
         }
         if !self.shared.undecided.is_empty() {
             self.repair_undecided(env);
         }
+        self.shared.replica.quarantine_suspects(env.store, env.out);
         self.prober.record_sent(first_effect, &mut self.witness, &mut self.shared, env);
         self.adjust_budget(env);
+    }
+
+    #[inline]
+    fn run(&mut self, input: Input, env: &mut Env<'_>) {
+        match input {
+            Input::Client(request) => self.on_client(request, env),
+            Input::Peer { from, message } => self.on_peer(from, message, env),
+            _ => unreachable!("only requests and messages are parked"),
+        }
+    }
+
+    /// The next input whose wait for the disk has ended. After each step, the caller must pass all of them to [`Self::step`]
+    /// before any other input.
+    #[inline]
+    pub fn take_resumed(&mut self) -> Option<Input> {
+        self.parking.take_resumed().map(|input| Input::Resumed(Box::new(input)))
+    }
+
+    /// The number of inputs that wait for the disk. Walks them, so it is meant for tests and simulation.
+    pub fn parked_count(&self) -> usize {
+        self.parking.len()
     }
 
     #[cold]
@@ -303,15 +334,21 @@ impl Shard {
                 Some(IdOwner::Strong) => !self.strong.is_idle_proposer(id),
                 Some(IdOwner::Task) | None => false,
             },
-            Timer::Tick | Timer::Move | Timer::Budget | Timer::Probe | Timer::ForgetForwarded => {
-                true
-            }
+            Timer::Tick
+            | Timer::Move
+            | Timer::Budget
+            | Timer::Probe
+            | Timer::ForgetForwarded
+            | Timer::Parked => true,
         }
     }
 
     /// Number of requests in progress.
     pub fn request_count(&self) -> usize {
-        self.requests.len() + self.postponed.len() + self.strong.request_count()
+        self.requests.len()
+            + self.postponed.len()
+            + self.strong.request_count()
+            + self.parking.request_count()
     }
 
     /// A wrapping counter of the bytes that reads have loaded from the store.
@@ -328,6 +365,7 @@ impl Shard {
     /// disk faults. Walks the caches and queues, so it is meant for tests and simulation.
     pub fn check_invariants(&self) {
         self.shared.check_invariants();
+        self.parking.check_invariants();
         self.strong.check_invariants();
         self.tasks.check_invariants();
     }
@@ -491,6 +529,7 @@ impl Shard {
             Timer::Move => self.on_move(env),
             Timer::Tick => self.on_tick(env),
             Timer::Budget => self.on_budget(env),
+            Timer::Parked => self.parking.on_timer(env.now.instant, env.out),
             Timer::ForgetForwarded => {
                 if let Some(at) = self.forwarded.expire(env.now.instant) {
                     env.out.push(Effect::SetTimer { at, timer: Timer::ForgetForwarded });

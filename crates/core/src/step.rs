@@ -1,8 +1,11 @@
 //! The parts of a shard that a state machine borrows for one step ([`StepContext`]), and the events and results of
 //! background tasks.
 
+mod read_ahead;
+
 use std::time::Duration;
 
+pub use self::read_ahead::ReadAhead;
 use crate::encoded::EncodedState;
 use crate::hints::Hints;
 use crate::identity::NodeId;
@@ -12,12 +15,12 @@ use crate::peers::budget::{BackgroundBudget, Foreground};
 use crate::peers::delivery::{self, Deliveries, Delivery, DeliveryReason};
 use crate::peers::{DelaySampler, Peers, RequestKind};
 use crate::protocol::collect::CollectRound;
-use crate::protocol::effect::{DiskLevel, Effect, Effects, Timer};
+use crate::protocol::effect::{DiskLevel, Effect, Effects, Scan, Timer};
 use crate::protocol::message::{AckMode, Purpose, RequestId, RequestIds, ShardMessage};
 use crate::protocol::observe::Observation;
 use crate::protocol::request::RequestError;
 use crate::protocol::status::BackgroundCounts;
-use crate::protocol::store::ReadStore;
+use crate::protocol::store::{ReadStore, Warmup};
 use crate::replica::Replica;
 use crate::replica::readable::ReadablePartitions;
 use crate::ring::view::View;
@@ -64,6 +67,7 @@ pub struct StepContext<'a> {
     pub deliveries: &'a mut Deliveries,
     /// Limits background work.
     pub budget: &'a mut BackgroundBudget,
+    pub read_ahead: &'a mut ReadAhead,
     /// Which partitions are readable here.
     pub readable: &'a mut ReadablePartitions,
     /// Counters of background work.
@@ -214,6 +218,11 @@ impl StepContext<'_> {
         };
         self.send(to, message);
         true
+    }
+
+    /// See [`ReadAhead::is_cached`].
+    pub(crate) fn is_cached(&mut self, scan: Scan, warmup: impl FnOnce() -> Warmup) -> bool {
+        self.read_ahead.is_cached(scan, warmup, self.store, self.out)
     }
 
     pub(crate) fn set_timer(&mut self, at: Instant, timer: Timer) {

@@ -2,9 +2,8 @@
 //!
 //! The background budget counts bytes, and reacts only after requests have slowed down. This module also
 //! limits time: while the node has clients, a shard reads small pages, one at a time, with a pause after
-//! each. The more headroom the shard has, the larger the page and the shorter the pause.
-
-mod pauses;
+//! each. The more headroom the shard has, the larger the page and the shorter the pause. The store's gate protects
+//! the disk.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,13 +12,13 @@ use stator_core::protocol::copy::{Copied, CopyAnswer, CopyAsk, CopyRequest};
 use stator_core::protocol::effect::Headroom;
 use stator_core::protocol::query::{Query, QueryResponse};
 use stator_core::protocol::store::Store;
-use stator_core::replica::read_ahead;
+use stator_core::replica::warm_copy;
 use stator_core::ring::view::View;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use self::pauses::{PageTiming, PauseSchedule};
 use crate::mail::ShardMailbox;
+use crate::warming::warm_in_background;
 
 /// How long a page may wait for earlier pages, or for the background budget.
 const MAX_PAGE_WAIT: Duration = Duration::from_secs(1);
@@ -27,6 +26,11 @@ const MAX_PAGE_WAIT: Duration = Duration::from_secs(1);
 const BUDGET_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// The page size on a shard without headroom, where each read delays clients.
 const MIN_PAGE_BYTES: usize = 64 << 10;
+
+/// The pause after a page, as a multiple of the time that the shard took for it: `(busy shard, idle shard)`.
+const PAUSE_FACTOR: (u64, u64) = (15, 1);
+/// The longest pause: `(busy shard, idle shard)`.
+const MAX_PAUSE_MICROS: (u64, u64) = (20_000, 2_000);
 
 /// The shard and store from which a page is read.
 pub(crate) struct PageSource<'a> {
@@ -38,8 +42,8 @@ pub(crate) struct PageSource<'a> {
 /// Paces the backup reads of one shard.
 #[derive(Debug, Default)]
 pub(crate) struct BackupPacer {
-    /// Locked while a page is being read, which serializes pages.
-    pauses: Mutex<PauseSchedule>,
+    /// When the pause after the last page ends. Locked while a shard reads a page, which serializes pages.
+    resume_at: Mutex<Option<Instant>>,
 }
 
 impl BackupPacer {
@@ -50,63 +54,75 @@ impl BackupPacer {
         source: PageSource<'_>,
         headroom: Option<Headroom>,
     ) -> Option<Copied> {
-        let deadline = Instant::now() + MAX_PAGE_WAIT;
         // Merkle leaves are in memory, so they need no pacing.
-        let Some(headroom) = headroom.filter(|_| request.ask != CopyAsk::Leaves) else {
-            return source.read(request, deadline).await.map(|(page, _)| page);
+        let headroom = headroom.filter(|_| request.ask != CopyAsk::Leaves);
+        let extra_bytes = request.page_bytes.saturating_sub(MIN_PAGE_BYTES) as u64;
+        let page_bytes = headroom.map_or(request.page_bytes, |headroom| {
+            MIN_PAGE_BYTES + headroom.scale(extra_bytes) as usize
+        });
+        let (request, PageSource { mailbox, store, view }) =
+            (CopyRequest { page_bytes, ..request }, source);
+        // Pages wait for the disk side by side.
+        if let Some(warmup) =
+            view.ring.as_ref().and_then(|ring| warm_copy(ring.partitions, request.clone()))
+        {
+            warm_in_background(store, warmup).await;
+        }
+        let busy = Copied {
+            epoch: view.epoch(request.partition),
+            round: request.round,
+            answer: CopyAnswer::Busy,
         };
-        let (epoch, round) = (source.view.epoch(request.partition), request.round);
-        let extra_bytes =
-            headroom.scale(request.page_bytes.saturating_sub(MIN_PAGE_BYTES) as u64) as usize;
-        let page = source
-            .read(CopyRequest { page_bytes: MIN_PAGE_BYTES + extra_bytes, ..request }, deadline);
-        self.run_paced(page, deadline, headroom, Copied { epoch, round, answer: CopyAnswer::Busy })
-            .await
+        let deadline = Instant::now() + MAX_PAGE_WAIT;
+        let page = read_page(mailbox, request, deadline);
+        match headroom {
+            Some(headroom) => self.run_paced(page, deadline, headroom, busy).await,
+            None => page.await.map(|(page, _)| page),
+        }
     }
 
     /// Runs `work` after the previous page and its pause. Returns `busy` if it can't start by `deadline`, so
     /// that a backup doesn't mistake a pausing node for a dead one.
     async fn run_paced<T>(
         &self,
-        work: impl Future<Output = Option<(T, PageTiming)>>,
+        work: impl Future<Output = Option<(T, Duration)>>,
         deadline: Instant,
         headroom: Headroom,
         busy: T,
     ) -> Option<T> {
         let acquire = timeout_at(deadline, async {
-            let pauses = self.pauses.lock().await;
-            if let Some(resume_at) = pauses.resume_at() {
+            let resume_at = self.resume_at.lock().await;
+            if let Some(resume_at) = *resume_at {
                 sleep_until(resume_at).await;
             }
-            pauses
+            resume_at
         });
-        let Ok(mut pauses) = acquire.await else { return Some(busy) };
-        let (output, timing) = work.await?;
-        pauses.start(Instant::now(), timing, headroom);
+        let Ok(mut resume_at) = acquire.await else { return Some(busy) };
+        let (output, shard_time) = work.await?;
+        *resume_at = Some(Instant::now() + pause_after(shard_time, headroom));
         Some(output)
     }
 }
 
-impl PageSource<'_> {
-    /// Returns the shard's response and its timing, excluding any wait for the budget.
-    async fn read(self, request: CopyRequest, deadline: Instant) -> Option<(Copied, PageTiming)> {
-        let Self { mailbox, store, view } = self;
-        let started_at = Instant::now();
-        if let Some(ring) = &view.ring {
-            let (partitions, request) = (ring.partitions, request.clone());
-            tokio::task::spawn_blocking(move || read_ahead(partitions, &request, &store))
-                .await
-                .ok()?;
+fn pause_after(shard_time: Duration, headroom: Headroom) -> Duration {
+    let interpolate = |(busy, idle): (u64, u64)| busy - headroom.scale(busy - idle);
+    (shard_time * interpolate(PAUSE_FACTOR) as u32)
+        .min(Duration::from_micros(interpolate(MAX_PAUSE_MICROS)))
+}
+
+/// Returns the shard's response and the time that it took, excluding any wait for the budget.
+async fn read_page(
+    mailbox: &ShardMailbox,
+    request: CopyRequest,
+    deadline: Instant,
+) -> Option<(Copied, Duration)> {
+    loop {
+        let (started_at, query) = (Instant::now(), Query::Copy(Box::new(request.clone())));
+        let QueryResponse::Copy(page) = mailbox.query(query).await? else { return None };
+        if page.answer != CopyAnswer::Busy || Instant::now() >= deadline {
+            return Some((*page, started_at.elapsed()));
         }
-        let disk = started_at.elapsed();
-        loop {
-            let (started_at, query) = (Instant::now(), Query::Copy(Box::new(request.clone())));
-            let QueryResponse::Copy(page) = mailbox.query(query).await? else { return None };
-            if page.answer != CopyAnswer::Busy || Instant::now() >= deadline {
-                return Some((*page, PageTiming { disk, shard: started_at.elapsed() }));
-            }
-            sleep(BUDGET_RETRY_INTERVAL).await;
-        }
+        sleep(BUDGET_RETRY_INTERVAL).await;
     }
 }
 
@@ -123,7 +139,7 @@ mod tests {
                 let (started_at, duration) =
                     (arrived_at.elapsed().as_millis(), Duration::from_millis(millis));
                 sleep(duration).await;
-                Some((Some(started_at), PageTiming { disk: duration, shard: Duration::ZERO }))
+                Some((Some(started_at), duration))
             };
             pacer
                 .run_paced(work, arrived_at + MAX_PAGE_WAIT, Headroom::NONE, None)
@@ -131,6 +147,17 @@ mod tests {
                 .expect("a response")
         };
         tokio::join!(biased; page(), page(), page()).into()
+    }
+
+    #[test]
+    fn more_headroom_shortens_pause() {
+        let millis = Duration::from_millis;
+        let pause = |page, busy| {
+            pause_after(millis(page), Headroom::from_busy_time(millis(busy), millis(1_000)))
+                .as_millis()
+        };
+        assert_eq!([0, 250, 500, 1_000].map(|busy| pause(1, busy)), [1, 8, 15, 15]);
+        assert_eq!([0, 250, 500, 1_000].map(|busy| pause(5, busy)), [2, 11, 20, 20]);
     }
 
     #[tokio::test(start_paused = true)]

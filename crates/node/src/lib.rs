@@ -41,6 +41,7 @@ mod pubsub_peers;
 mod request_tag;
 mod restore;
 mod salvage;
+mod scrubber;
 mod service;
 mod shard;
 mod shutdown;
@@ -54,6 +55,7 @@ mod stats;
 mod store_writer;
 mod top;
 mod trace;
+mod warming;
 mod watchdog;
 
 pub use clients::ClientConnection;

@@ -25,6 +25,7 @@ use crate::clock::Clock;
 use crate::failure::Failure;
 use crate::shutdown::Shutdown;
 use crate::span::Traces;
+use crate::warming::ReaderSlots;
 use crate::watchdog::Watchdog;
 
 /// The minimum per-shard share of a memory limit: enough for a value of the default maximum size (8 MiB),
@@ -53,6 +54,7 @@ pub(crate) struct Me {
     pub(crate) join_status: JoinStatus,
     pub(crate) failure: Failure,
     pub(crate) watchdog: Watchdog,
+    pub(crate) reader_slots: ReaderSlots,
     pub(crate) shutdown: Shutdown,
     /// Receives the connections of native clients.
     pub(crate) clients: ClientListener,

@@ -16,6 +16,7 @@ use crate::config::NodeConfig;
 use crate::error::StartError;
 use crate::handle::NodeHandle;
 use crate::identity::DataDir;
+use crate::scrubber::Scrubber;
 use crate::shard::Shards;
 use crate::store_writer::WriteQueue;
 
@@ -114,6 +115,7 @@ impl Drop for Node {
 /// The threads and resources to shut down, in this order, before the data directory is released.
 struct Threads {
     pub(super) membership: JoinHandle<()>,
+    pub(super) scrubber: Scrubber,
     pub(super) shards: Arc<Shards>,
     pub(super) writes: WriteQueue,
     pub(super) writer: JoinHandle<()>,
@@ -123,11 +125,12 @@ struct Threads {
 
 impl Threads {
     fn join(self) {
-        let Self { membership, shards, writes, writer, saver, data_dir } = self;
+        let Self { membership, scrubber, shards, writes, writer, saver, data_dir } = self;
         let membership = membership.join();
+        let scrubber = scrubber.stop();
         shards.join();
         writes.close();
-        let results = [membership, writer.join(), saver.join()];
+        let results = [membership, scrubber, writer.join(), saver.join()];
         if results.iter().any(Result::is_err) {
             tracing::error!("a thread of the node panicked");
         }

@@ -10,10 +10,11 @@ use std::os::fd::{AsFd, AsRawFd};
 
 use rustix::process::{Resource, getrlimit};
 
-/// The maximum number of descriptors withheld from clients.
-const MAX_INTERNAL_RESERVE: u64 = 8192;
-/// The maximum number of descriptors reserved for the store alone.
-const MAX_STORE_RESERVE: u64 = 2048;
+/// The number of descriptors withheld from clients. It is lower with a small limit, and higher with a very large one, with
+/// which the store keeps more files open.
+const INTERNAL_RESERVE: u64 = 8192;
+/// The number of descriptors reserved for the store alone, with the same exceptions.
+const STORE_RESERVE: u64 = 2048;
 /// The bounds on the number of tables that the store keeps open.
 const OPEN_TABLES_RANGE: std::ops::RangeInclusive<u64> = 16..=900;
 
@@ -22,14 +23,12 @@ fn limit() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
-const fn client_limit(limit: u64) -> u64 {
-    let reserved = limit / 2;
-    limit - if reserved < MAX_INTERNAL_RESERVE { reserved } else { MAX_INTERNAL_RESERVE }
+fn client_limit(limit: u64) -> u64 {
+    limit - INTERNAL_RESERVE.max(limit / 16).min(limit / 2)
 }
 
-const fn peer_limit(limit: u64) -> u64 {
-    let reserved = limit / 4;
-    limit - if reserved < MAX_STORE_RESERVE { reserved } else { MAX_STORE_RESERVE }
+fn peer_limit(limit: u64) -> u64 {
+    limit - STORE_RESERVE.max(limit / 24).min(limit / 4)
 }
 
 /// How many descriptors were in use, at least, when a connection was opened.
@@ -81,7 +80,7 @@ mod tests {
             (256, 128, 192),
             (1024, 512, 768),
             (20_000, 11_808, 17_952),
-            (1 << 20, 1_040_384, 1_046_528),
+            (1 << 20, 983_040, 1_004_886),
         ] {
             assert_eq!((client_limit(limit), peer_limit(limit)), (clients, peers));
         }

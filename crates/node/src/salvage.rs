@@ -165,7 +165,10 @@ fn create_salvage_copy(
     let store_error = |source| StartError::Salvage { store: data_dir.store(), source };
     let path = data_dir.start_salvage()?;
     let result = open_on_disk(&path, settings).map_err(StartError::from).and_then(|copy| {
-        copy_ranges(store, &*copy.store, report)
+        // Without compression, the copy could be several times as large as the store.
+        let format = if store.has_newest_format() { copy.store.upgrade_format() } else { Ok(()) };
+        format
+            .and_then(|()| copy_ranges(store, &*copy.store, report))
             .and_then(|()| record_losses(&*copy.store, report, identity))
             .map_err(store_error)
     });

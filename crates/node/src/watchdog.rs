@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+/// The number of clients' disk reads that a node has in flight.
+pub(crate) const MAX_READERS: usize = 64;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of consecutive checks without progress after which the disk counts as stalled.
 const MAX_STALLED_CHECKS: u32 = 5;
@@ -38,13 +40,16 @@ impl Pulse {
 pub(crate) struct Watchdog {
     pub(crate) writer: Arc<Pulse>,
     pub(crate) shards: Box<[Pulse]>,
+    /// One for each concurrent read of a client.
+    pub(crate) readers: [Pulse; MAX_READERS],
     is_stalled: AtomicBool,
 }
 
 impl Watchdog {
     pub(crate) fn new(shards: u8) -> Self {
         let shards = (0..shards).map(|_| Pulse::default()).collect();
-        Self { writer: Arc::default(), shards, is_stalled: AtomicBool::new(false) }
+        let readers = std::array::from_fn(|_| Pulse::default());
+        Self { writer: Arc::default(), shards, readers, is_stalled: AtomicBool::new(false) }
     }
 
     pub(crate) fn is_stalled(&self) -> bool {
@@ -53,7 +58,7 @@ impl Watchdog {
 
     /// Checks the pulses forever. Must run on a thread that never uses the disk.
     pub(crate) async fn run(&self) {
-        let mut history = vec![(0, 0); self.shards.len() + 1];
+        let mut history = vec![(0, 0); self.shards.len() + 1 + MAX_READERS];
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             self.check(&mut history);
@@ -64,7 +69,7 @@ impl Watchdog {
     /// stuck for.
     fn check(&self, history: &mut [(u64, u32)]) {
         for (pulse, (last, stalled_checks)) in
-            self.shards.iter().chain([&*self.writer]).zip(&mut *history)
+            self.shards.iter().chain([&*self.writer]).chain(&self.readers).zip(&mut *history)
         {
             let count = pulse.0.load(Ordering::Relaxed);
             *stalled_checks =
@@ -90,7 +95,7 @@ mod tests {
 
     #[test]
     fn only_unfinished_work_counts_as_stall() {
-        let (watchdog, mut history) = (Watchdog::new(1), [(0, 0); 2]);
+        let (watchdog, mut history) = (Watchdog::new(1), [(0, 0); 2 + MAX_READERS]);
         let mut stalls = |between_checks: &dyn Fn()| {
             for _ in 0..=MAX_STALLED_CHECKS {
                 between_checks();
@@ -109,5 +114,8 @@ mod tests {
         assert!(!stalls(&|| ()));
         watchdog.shards[0].enter();
         assert!(stalls(&|| ()), "a read hangs");
+        watchdog.shards[0].exit();
+        watchdog.readers[MAX_READERS - 1].enter();
+        assert!(stalls(&|| ()), "a read on another thread hangs");
     }
 }

@@ -227,6 +227,18 @@ impl Disk {
             || puts.any(|(space, key)| space == keyspace && range.contains(key))
     }
 
+    /// The bytes of a row as they were written, even if it is damaged.
+    pub fn undamaged(&self, keyspace: Keyspace, key: &[u8]) -> Option<&Bytes> {
+        self.visible[keyspace_index(keyspace)].get(key)
+    }
+
+    pub fn damaged_objects(&self) -> impl Iterator<Item = &Bytes> {
+        self.damaged
+            .iter()
+            .filter(|(keyspace, _)| *keyspace == Keyspace::Objects)
+            .map(|(_, key)| key)
+    }
+
     /// Returns the keys of all rows visible to reads.
     pub fn keys(&self, keyspace: Keyspace) -> impl Iterator<Item = &Bytes> {
         self.visible[keyspace_index(keyspace)].keys()

@@ -214,6 +214,7 @@ pub struct History {
     pub duplicate_responses: Vec<CallId>,
     /// Puts that were refused for lack of replicas although enough had long been reachable.
     pub unavailable: Vec<CallId>,
+    pub disk_reads: DiskReads,
     /// Statistics of the collection rounds.
     pub collections: CollectionStats,
     /// The calls on strong keys.
@@ -296,6 +297,13 @@ impl KeyHistory {
     pub fn final_read(&self) -> Option<&ReadResult> {
         self.reads.iter().rev().find(|read| read.is_final)
     }
+}
+
+/// The rows that were read from cold disks: by other threads, and by shards, which waited for them.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DiskReads {
+    pub warmed: u64,
+    pub blocking: u64,
 }
 
 impl History {

@@ -28,6 +28,7 @@ pub mod network;
 pub mod node;
 #[cfg(test)]
 mod overload;
+pub mod page_cache;
 pub mod payload;
 mod placement;
 mod purged;

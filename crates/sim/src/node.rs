@@ -23,6 +23,7 @@ use crate::disk::Disk;
 use crate::event::Process;
 use crate::layout::Layout;
 use crate::members::Member;
+use crate::page_cache::PageCache;
 use crate::payload::CallId;
 use crate::release::Release;
 use crate::rng::{Chance, Rng};
@@ -83,6 +84,7 @@ pub struct Node {
     /// The node's shards. Empty while it is down.
     pub shards: Vec<Shard>,
     pub disk: Disk,
+    pub page_cache: PageCache,
     /// The bucket drops known to the node. Used only if it has no membership.
     pub lifecycles: Arc<Lifecycles>,
     /// When the node resumes, if it is suspended.
@@ -133,6 +135,7 @@ impl Node {
             boot: 0,
             shards: Vec::new(),
             disk: Disk::default(),
+            page_cache: PageCache::default(),
             lifecycles: Arc::default(),
             paused_until: None,
             hung_until: None,
@@ -214,6 +217,8 @@ impl Node {
                 .with_replica_limits(limits.replica)
         };
         self.shards = (0..count).map(shard).collect();
+        self.page_cache =
+            PageCache::new(&tuning, self.rng.child(&format!("boot {} page cache", self.boot)));
         effects.unwrap_or_default()
     }
 

@@ -36,7 +36,10 @@ impl Report {
     /// Runs the checkers on the results of a run.
     pub fn new(seed: u64, output: &RunOutput) -> Self {
         let history = &output.history;
-        let mut operations = BTreeMap::new();
+        let mut operations = BTreeMap::from([
+            ("disk_read_warmed".to_owned(), history.disk_reads.warmed),
+            ("disk_read_blocking".to_owned(), history.disk_reads.blocking),
+        ]);
         for call in &history.calls {
             let kind = match call.kind {
                 CallKind::Get { .. } => "get",

@@ -28,8 +28,13 @@ pub struct Tuning {
     pub scrub_interval: Duration,
     /// The maximum bytes per scrub step. Some runs lower it, since their partitions are small.
     pub max_scrub_bytes: u64,
-    /// The read-ahead latency per page of a scan, or `None` to disable read-ahead.
+    /// The usual latency of a read on another thread, or `None` if shards read everything themselves.
     pub read_ahead: Option<Duration>,
+    /// The chance that a step finds the page cache empty, and that a read takes up to seconds.
+    pub eviction: Chance,
+    pub late_read: Chance,
+    /// The size from which a row has a summary, or `None` for a store without summaries.
+    pub large_row_bytes: Option<usize>,
     /// A shard's cache size. A smaller cache sends more reads to the disk, which may be damaged.
     pub cache_bytes: u64,
     /// A shard's rate limit for background work. Some runs lower it, because no run has enough data to reach
@@ -55,6 +60,9 @@ impl Tuning {
         scrub_interval: Duration::from_mins(1),
         max_scrub_bytes: MAX_SCRUB_BYTES,
         read_ahead: None,
+        eviction: Chance::percent(0),
+        late_read: Chance::percent(0),
+        large_row_bytes: None,
         cache_bytes: LARGE_CACHE_BYTES,
         background: BytesPerSecond::DEFAULT_CEILING,
         round_faults: None,
@@ -68,8 +76,18 @@ impl Tuning {
         let read_ahead = millis.map(Duration::from_millis);
         let is_tight = rng.child("tight budget").roll(Chance::percent(20));
         let background = if is_tight { TIGHT_BUDGET } else { Self::DEFAULT.background };
+        let mut disk_rng = rng.child("cold reads");
+        let base = Self {
+            read_ahead,
+            eviction: Chance::percent(*disk_rng.pick(&[1, 10, 100])),
+            late_read: Chance::percent(*disk_rng.pick(&[0, 0, 1])),
+            large_row_bytes: *disk_rng.pick(&[None, Some(0), Some(0), Some(60)]),
+            cache_bytes,
+            background,
+            ..Self::DEFAULT
+        };
         if rng.roll(Chance::percent(40)) {
-            return Self { read_ahead, cache_bytes, background, ..Self::DEFAULT };
+            return base;
         }
         let round_faults = RoundFaults {
             late_duplicate: Chance::percent(*rng.pick(&[1, 5, 20])),
@@ -79,10 +97,8 @@ impl Tuning {
             collect_interval: Duration::from_secs(*rng.pick(&[1, 3, 10])),
             scrub_interval: Duration::from_secs(*rng.pick(&[3, 10])),
             max_scrub_bytes: *rng.pick(&[1, MAX_SCRUB_BYTES]),
-            read_ahead,
-            cache_bytes,
-            background,
             round_faults: Some(round_faults),
+            ..base
         }
     }
 }

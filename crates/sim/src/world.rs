@@ -10,6 +10,7 @@ mod backups;
 mod budgets;
 mod calls;
 mod clocks;
+mod cold_reads;
 mod commands;
 mod consumers;
 mod destroy;

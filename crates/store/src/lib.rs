@@ -36,7 +36,7 @@ mod salvage;
 pub use directory::{OpenError, retry_while_busy};
 pub use disk::with_priority;
 pub use log::Gap;
-pub use log_store::{LogStore, max_open_files};
+pub use log_store::LogStore;
 pub use lsm::{FjallSettings, FjallStore, TornTail};
 pub use memory::{MemoryDisk, MemorySnapshot, MemoryStore};
 pub use on_disk::{

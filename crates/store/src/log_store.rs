@@ -62,9 +62,9 @@ const PACKED_FORMAT: &[u8] = b"STA\x03";
 pub(crate) const VERIFY_CURSOR_FILE: &str = "scrub";
 
 /// How many files a store keeps open for reading. Connections need most of the process's descriptors.
-pub fn max_open_files() -> u64 {
+fn max_open_files() -> usize {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    (limit / 8).min(4096).max(limit / 32).clamp(16, 32_768)
+    (limit / 8).min(4096).max(limit / 32).clamp(16, 32_768) as usize
 }
 
 /// A store on disk.
@@ -105,7 +105,7 @@ impl LogStore {
         file_system::create_dir_all(dir).map_err(io_error)?;
         let lock = lock(dir)?;
         let is_packed = ensure_version_file(dir)?;
-        let disk = RealDisk::open(dir.join("data"), max_open_files() as usize).map_err(io_error)?;
+        let disk = RealDisk::open(dir.join("data"), max_open_files()).map_err(io_error)?;
         let new_id = RandomState::new().build_hasher().finish();
         let result = Engine::open(Arc::new(disk), sizes, new_id);
         let (engine, recovery) = result.map_err(|error| OpenError::from_engine_io(dir, error))?;
@@ -145,9 +145,8 @@ impl LogStore {
     pub(crate) fn release_spare(dir: &Path, bytes: u64) -> Result<u64, OpenError> {
         let io_error = |error| OpenError::from_io(dir, error);
         let _lock = lock(dir)?;
-        let disk: Arc<dyn Disk> = Arc::new(
-            RealDisk::open(dir.join("data"), max_open_files() as usize).map_err(io_error)?,
-        );
+        let disk: Arc<dyn Disk> =
+            Arc::new(RealDisk::open(dir.join("data"), max_open_files()).map_err(io_error)?);
         Engine::release_spare(&disk, bytes).map_err(io_error)
     }
 
@@ -316,6 +315,10 @@ impl Store for LogStore {
             self.engine.upgrade_format();
         }
         Ok(())
+    }
+
+    fn has_newest_format(&self) -> bool {
+        self.engine.packs()
     }
 
     fn verify(&self) -> Result<Option<VerifyStep>, StoreError> {

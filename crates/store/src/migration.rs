@@ -254,6 +254,10 @@ impl Store for MigratingStore {
         self.stores.new.upgrade_format()
     }
 
+    fn has_newest_format(&self) -> bool {
+        self.stores.new.has_newest_format()
+    }
+
     fn verify(&self) -> Result<Option<VerifyStep>, StoreError> {
         self.stores.new.verify()
     }

@@ -48,6 +48,10 @@ impl ForwardedPuts {
         Admission::New
     }
 
+    pub fn contains(&self, from: NodeId, request: RequestId) -> bool {
+        self.puts.contains_key(&(from, request))
+    }
+
     /// Whether exactly one put is tracked, in which case the expiry timer must be set.
     pub fn needs_timer(&self) -> bool {
         self.by_age.len() == 1

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::record::{Hint, HintKey, encode};
 use crate::protocol::effect::{Effects, Ticket};
 use crate::protocol::message::TokenRange;
-use crate::protocol::store::{Batch, Keyspace, ReadStore, scan_page};
+use crate::protocol::store::{Batch, Keyspace, ReadPriority, ReadStore, Warmup, scan_page};
 use crate::replica::{Buffer, CommitQueue, Unreadable};
 use crate::token::Token;
 
@@ -23,6 +23,17 @@ pub struct HintPage {
 #[derive(Clone, Debug)]
 pub(crate) struct StoredHints {
     pub(crate) unsynced: Buffer<Option<Hint>>,
+}
+
+/// The reads of [`StoredHints::page`].
+pub(crate) fn warm_page(
+    priority: ReadPriority,
+    tokens: TokenRange,
+    after: Option<&HintKey>,
+    limit: usize,
+) -> Warmup {
+    let range = HintKey::range(tokens, after);
+    Warmup::new(priority, move |store| scan_page(store, Keyspace::Hints, &range, limit))
 }
 
 impl StoredHints {

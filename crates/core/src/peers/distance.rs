@@ -12,7 +12,7 @@ const SAMPLES: usize = 8;
 /// If the timed request gets no response within this time, another one is timed instead.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// In-flight limits are sized for round trips up to this, and grow proportionally beyond it.
-const NEAR_ROUND_TRIP: Duration = Duration::from_millis(2);
+pub(super) const NEAR_ROUND_TRIP: Duration = Duration::from_millis(2);
 /// The maximum factor by which in-flight limits grow.
 pub const MAX_SCALE: usize = 32;
 

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use super::distance::RoundTrip;
+use super::distance::{NEAR_ROUND_TRIP, RoundTrip};
 use crate::collections::NodeMap;
 use crate::identity::NodeId;
 use crate::protocol::message::ShardMessage;
@@ -50,6 +50,8 @@ struct ProbeState {
     /// The minimum recent probe latency. It rises slowly, so that late probes don't extend their own timeout.
     probe_time: Option<Duration>,
     round_trip: RoundTrip,
+    /// The latency of the last probe.
+    last_probe_time: Option<Duration>,
     clock: Option<ClockReading>,
 }
 
@@ -78,6 +80,19 @@ impl ClockReading {
 impl ProbeState {
     fn timeout(&self) -> Duration {
         (self.probe_time.unwrap_or_default() * 4).clamp(MIN_TIMEOUT, MAX_TIMEOUT)
+    }
+
+    /// The round trip in microseconds. A request may wait for the peer's disk, which must not pass for distance, so
+    /// only a probe can raise it much.
+    fn round_trip_micros(&self) -> u64 {
+        let limit =
+            self.last_probe_time.map(|time| (2 * time + NEAR_ROUND_TRIP).as_micros() as u64);
+        self.round_trip.micros().min(limit.unwrap_or(u64::MAX))
+    }
+
+    /// Whether a probe must refresh the peer's clock, or confirm that the peer is further away than before.
+    fn is_outdated(&self, now: Instant) -> bool {
+        self.needs_clock(now) || self.round_trip_micros() < self.round_trip.micros()
     }
 
     fn needs_clock(&self, now: Instant) -> bool {
@@ -136,7 +151,7 @@ impl Probes {
     pub(super) fn status(&self, peer: NodeId) -> (bool, u64) {
         self.0
             .get(peer)
-            .map_or((false, 0), |state| (state.probation > 0, state.round_trip.micros()))
+            .map_or((false, 0), |state| (state.probation > 0, state.round_trip_micros()))
     }
 
     pub fn on_probe_sent(&mut self, now: Instant, peer: NodeId) {
@@ -158,6 +173,7 @@ impl Probes {
                 state.probe_time.map_or(elapsed, |previous| elapsed.min(previous + previous / 8)),
             );
             state.round_trip.observe(elapsed);
+            state.last_probe_time = Some(elapsed);
         }
         state.update_clock(ClockReading { time, received_at: now }, is_late);
     }
@@ -182,7 +198,7 @@ impl Probes {
         let Some(state) = self.0.get_mut(peer) else { return false };
         let Some(probe) = state.in_flight else {
             let is_overdue = state.waiting_since.is_some_and(|at| now.since(at) >= PROBE_INTERVAL);
-            return is_wanted || is_overdue || state.probation > 0 || state.needs_clock(now);
+            return is_wanted || is_overdue || state.probation > 0 || state.is_outdated(now);
         };
         if now.since(probe.since) > state.timeout() {
             state.probation = PROBATION_PROBES;
@@ -197,7 +213,7 @@ impl Probes {
             state.in_flight.is_some()
                 || state.waiting_since.is_some()
                 || state.probation > 0
-                || state.needs_clock(now)
+                || state.is_outdated(now)
         })
     }
 

@@ -5,16 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::identity::NodeId;
-use crate::object::{BucketName, Generation};
+use crate::object::{BucketName, Generation, StoreKey};
 use crate::protocol::mark::Mark;
 use crate::protocol::message::{Purpose, RequestId, ShardMessage};
 use crate::protocol::observe::Observation;
 use crate::protocol::query::{Query, QueryId, QueryResponse};
-use crate::protocol::request::{ClientRequest, ClientRequestId, ClientResult, Operation};
-use crate::protocol::store::{Batch, NextPage};
+use crate::protocol::request::{
+    ClientRequest, ClientRequestId, ClientResult, Operation, StrongRequest,
+};
+use crate::protocol::store::{Batch, Warmup};
 use crate::ring::RingVersion;
 use crate::ring::transfer::MoveReport;
 use crate::ring::view::View;
+use crate::strong::{PaxosRequest, Work};
 use crate::time::Instant;
 
 /// The sequence number of a shard's write batch. Syncing one batch also syncs all earlier ones.
@@ -50,8 +53,12 @@ pub enum Input {
     Unreachable(NodeId),
     /// All batches up to this ticket are on disk, along with the given sync mark.
     Synced(Ticket, Mark),
-    /// An [`Effect::ReadAhead`] has completed or failed.
-    ReadAhead(Scan),
+    /// An [`Effect::Warm`] has completed or failed.
+    Warmed(WarmupId),
+    /// A request or a message that has waited for the disk. The shell gets it from the shard.
+    Resumed(Box<Self>),
+    /// The store has found that this object's value doesn't match its checksum.
+    Damaged(StoreKey),
     /// A timer has fired.
     Timer(Timer),
     /// The cluster view has changed.
@@ -103,9 +110,44 @@ impl Input {
             _ => false,
         }
     }
+
+    /// The size of the values that the input carries.
+    pub(crate) fn bytes(&self) -> usize {
+        let strong = |request: &StrongRequest| match &request.work {
+            Work::Write(write) => write.change.bytes() as usize,
+            _ => 0,
+        };
+        match self {
+            Self::Client(request) => match &request.operation {
+                Operation::Put(put) => put.value.bytes(),
+                Operation::Strong(request) => strong(request),
+                _ => 0,
+            },
+            Self::Peer { message, .. } => match message {
+                ShardMessage::Replicate { state, .. } => state.as_bytes().len(),
+                ShardMessage::ForwardPut { body, .. } => body.value.bytes(),
+                ShardMessage::ForwardStrong { body, .. } => strong(body),
+                ShardMessage::Paxos { body, .. }
+                    if let PaxosRequest::Accept { state, .. } | PaxosRequest::Copy(state) =
+                        &**body =>
+                {
+                    state.encoded().as_bytes().len()
+                }
+                _ => 0,
+            },
+            _ => 0,
+        }
+    }
 }
 
-/// Background work that reads many objects.
+/// What waits for a [`Warmup`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WarmupId {
+    Parked(u64),
+    Scan(Scan),
+}
+
+/// Background work that reads many rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Scan {
     Scrub,
@@ -113,6 +155,14 @@ pub enum Scan {
     Search,
     /// The scan for expired values.
     Expiry,
+    /// The delivery of the hints for this node.
+    Hints(NodeId),
+    /// The states that this exchange sends.
+    Push(RequestId),
+    /// The deletion of partitions that were handed over.
+    Purge,
+    /// The check that a database is empty.
+    Inspection,
 }
 
 /// How much free space a disk has.
@@ -152,8 +202,8 @@ pub enum Effect {
         /// The batch's sequence number.
         ticket: Ticket,
     },
-    /// Read a page on another thread, so that the shard finds it in memory. Then report [`Input::ReadAhead`].
-    ReadAhead { scan: Scan, page: Box<NextPage> },
+    /// Run these reads on another thread. Then report [`Input::Warmed`], whatever their outcome.
+    Warm { id: WarmupId, warmup: Warmup },
     /// Deliver [`Input::Timer`] at the given time. Timers can't be cancelled; the shard ignores stale ones.
     SetTimer { at: Instant, timer: Timer },
     /// Notify membership that a peer timed out.
@@ -195,6 +245,8 @@ pub enum Timer {
     Probe,
     /// Drop the deduplication records of forwarded puts that can no longer be resent.
     ForgetForwarded,
+    /// The deadline of a request that waits for the disk has passed.
+    Parked,
 }
 
 /// The effects of one step, in order.

@@ -1,10 +1,12 @@
 //! The core's interface to a local persistence engine (the paper, 5).
 //!
-//! The core only reads from the store ([`ReadStore`]). Writes are emitted as effects, one [`Batch`] per
+//! The core only reads from the store ([`ReadStore`]). It can ask whether a read would wait for the disk, and have another thread run it first ([`Warmup`]). Writes are
+//! emitted as effects, one [`Batch`] per
 //! change, so that a change and its metadata are recorded atomically. The shell has a single store writer,
 //! which commits and syncs the batches through [`Store`].
 
 mod summary;
+mod warmup;
 
 use std::time::Duration;
 
@@ -12,6 +14,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 pub use self::summary::RowSummary;
+pub use self::warmup::Warmup;
 
 /// The separate key spaces of a store. Each is ordered by key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -220,6 +223,7 @@ pub struct VerifyStep {
     pub bytes: u64,
     /// The objects whose current value is damaged.
     pub damaged: Vec<Bytes>,
+    pub is_pass_finished: bool,
 }
 
 /// A key, and the approximate size of its entry.
@@ -363,35 +367,6 @@ pub(crate) fn scan_bounded(
     }
 }
 
-/// A page of objects that background work reads next.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NextPage {
-    pub(crate) range: KeyRange,
-    /// Further ranges to read until the page is full.
-    pub(crate) extra_ranges: Vec<KeyRange>,
-    /// Maximum number of objects in the page.
-    pub(crate) limit: usize,
-}
-
-impl NextPage {
-    /// Reads and discards the page. Runs on another thread to warm the cache, so that the shard doesn't block
-    /// on the disk.
-    pub fn read_ahead(&self, store: &dyn ReadStore) {
-        let (mut rows, mut bytes) = (self.limit, PAGE_BYTES);
-        for range in std::iter::once(&self.range).chain(&self.extra_ranges) {
-            // The shard will hit the same error and report it.
-            let Ok((items, _)) = scan_bounded(store, Keyspace::Objects, range, rows, bytes) else {
-                return;
-            };
-            rows -= items.len();
-            bytes = bytes.saturating_sub(items.iter().map(ScanItem::bytes).sum());
-            if rows == 0 || bytes == 0 {
-                return;
-            }
-        }
-    }
-}
-
 /// A local persistence engine. All threads of a node share it, but only the store writer calls `write`,
 /// `sync` and `drop_range`.
 pub trait Store: ReadStore + Send + Sync {
@@ -425,6 +400,11 @@ pub trait Store: ReadStore + Send + Sync {
     /// the background (safety rule 29).
     fn upgrade_format(&self) -> Result<(), StoreError> {
         Ok(())
+    }
+
+    /// Whether [`Self::upgrade_format`] has ever succeeded on this store.
+    fn has_newest_format(&self) -> bool {
+        false
     }
 
     /// Checks the next part of the store's files, in a cycle that continues after a restart. Returns `None` if the engine

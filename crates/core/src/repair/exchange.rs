@@ -31,7 +31,7 @@ mod streams;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-pub use responder::{completeness, respond};
+pub use responder::{completeness, respond, warm_response};
 pub use schedule::{
     EXCHANGE_INTERVAL, MAX_EXCHANGES, Pair, RETRY_INTERVAL, Schedule, is_initiator, pairs,
 };
@@ -353,6 +353,14 @@ impl Exchange {
             }
             _ => Progress::Aborted,
         }
+    }
+
+    /// The leaves whose items the pending request with this id asks for.
+    pub fn requested_leaves(&self, request: RequestId) -> Option<&[LeafIndex]> {
+        self.in_flight.iter().find_map(|(id, body)| match body {
+            ExchangeRequest::Items(leaves) if *id == request => Some(&leaves[..]),
+            _ => None,
+        })
     }
 
     fn may_stream(&self, cx: &StepContext<'_>) -> bool {

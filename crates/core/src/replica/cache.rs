@@ -21,6 +21,7 @@ use crate::encoded::{EncodedState, Manifest};
 use crate::merkle::TreeSum;
 use crate::object::{BucketName, ObjectDigest, ObjectState};
 use crate::protocol::status::CacheCounts;
+use crate::protocol::store::RowSummary;
 use circular::{CircularLog, Header};
 use shares::{ActiveGroups, Group};
 
@@ -62,6 +63,15 @@ impl Summary {
         Manifest { digest, sum, values, .. }: Manifest,
     ) -> Self {
         Self { digest, sum: Some(sum), len: encoded.as_bytes().len() as u64, values }
+    }
+
+    pub(super) fn from_stored(summary: &RowSummary) -> Self {
+        Self {
+            digest: summary.digest,
+            sum: None,
+            len: summary.bytes.into(),
+            values: summary.values.into(),
+        }
     }
 
     /// The tree sum and the number of values, if a write has computed them.
@@ -147,6 +157,14 @@ impl ObjectCache {
     pub(super) fn summary(&mut self, key: &StoreKey) -> Option<Summary> {
         let (header, payload) = self.get(key)?;
         Summary::from_header(header, payload)
+    }
+
+    /// Whether the object's versions are cached or, with `needs_values`, its full state.
+    #[inline]
+    pub(super) fn contains(&self, key: &StoreKey, needs_values: bool) -> bool {
+        let (segment, hash) = self.locate(key);
+        let len = self.segments[segment].state_len(hash, key.as_bytes());
+        len.is_some_and(|len| !needs_values || len as usize <= MAX_CACHED_STATE_BYTES)
     }
 
     pub(super) fn digest(&mut self, key: &StoreKey) -> Option<ObjectDigest> {

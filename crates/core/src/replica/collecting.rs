@@ -107,7 +107,7 @@ impl Collector {
     ) -> Candidates {
         let Search { partition, safe_time: wall, live, lifecycles, limits } = *search;
         let mut candidates = Candidates::default();
-        let mut step = PassStep::new(std::slice::from_ref(&partition), limits);
+        let mut step = PassStep::new(std::slice::from_ref(&partition), limits, wall);
         while let Some((key, encoded)) = step.next_row(&mut self.marks, members.rows()) {
             if lifecycles.check(&key).is_err() {
                 continue;

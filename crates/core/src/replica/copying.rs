@@ -10,7 +10,7 @@ use crate::encoded::EncodedState;
 use crate::merkle::LeafIndex;
 use crate::object::ObjectKey;
 use crate::protocol::copy::{CopyAsk, CopyRequest};
-use crate::protocol::store::{KeyRange, Keyspace, ReadStore, ScanItem, scan_bounded};
+use crate::protocol::store::{KeyRange, ReadPriority, Warmup};
 use crate::token::{Partition, PartitionCount};
 
 /// Maximum number of objects per page.
@@ -58,24 +58,15 @@ impl Rows<'_> {
     }
 }
 
-/// Reads and discards the page for a request. Runs on another thread to warm the cache, so that the shard
-/// doesn't block on the disk.
-pub fn read_ahead(partitions: PartitionCount, request: &CopyRequest, store: &dyn ReadStore) {
-    let CopyAsk::Objects { leaves, from } = &request.ask else { return };
-    if request.partition.get() >= partitions.get() {
-        return;
-    }
-    let (mut objects, mut bytes) = (MAX_PAGE_OBJECTS, request.page_bytes);
-    for range in ranges(partitions, request.partition, leaves, from.as_ref()) {
-        // The shard will hit the same error and report it.
-        let result = scan_bounded(store, Keyspace::Objects, &range, objects, bytes);
-        let Ok((items, has_more)) = result else { return };
-        objects -= items.len();
-        bytes = bytes.saturating_sub(items.iter().map(ScanItem::bytes).sum());
-        if has_more || objects == 0 || bytes == 0 {
-            return;
-        }
-    }
+/// The reads that a request for objects will make.
+pub fn warm_copy(partitions: PartitionCount, request: CopyRequest) -> Option<Warmup> {
+    let CopyRequest { ask: CopyAsk::Objects { leaves, from }, partition, page_bytes, .. } = request
+    else {
+        return None;
+    };
+    let read =
+        move |rows: &Rows<'_>| rows.copy(partitions, partition, &leaves, from.as_ref(), page_bytes);
+    (partition.get() < partitions.get()).then(|| Rows::warmup(ReadPriority::Backup, read))
 }
 
 /// The key ranges of `leaves`, starting at `from`.

@@ -4,8 +4,8 @@
 use super::changes::WriteCause;
 use super::commits::Waiter;
 use super::merge::{Durability, MergeError};
-use super::read::OldState;
-use super::rows::Damaged;
+use super::quarantine::Damaged;
+use super::read::{LoadError, OldState};
 use super::{NewState, Replica, Unreadable};
 use crate::encoded::EncodedState;
 use crate::merkle::LeafIndex;
@@ -18,6 +18,50 @@ use crate::strong::{Change, Condition, Work, Write};
 use crate::token::Partition;
 
 impl Replica {
+    /// Quarantines the damaged objects that scans have met, so that healing them needn't wait for the scrub.
+    #[inline]
+    pub fn quarantine_suspects(&mut self, store: &dyn ReadStore, out: &mut Effects) {
+        while let Some(store_key) = self.quarantine.suspects.get_mut().pop() {
+            if !self.quarantine.contains(&store_key) {
+                self.check_object(&store_key, store, out);
+            }
+        }
+    }
+
+    /// Reads an object from the store, and quarantines it if it is damaged.
+    #[cold]
+    pub fn check_object(&mut self, store_key: &StoreKey, store: &dyn ReadStore, out: &mut Effects) {
+        let partition = self
+            .trees
+            .partitions()
+            .zip(store_key.token())
+            .map(|(count, token)| count.partition_of(token));
+        if let Some(partition) =
+            partition.filter(|partition| self.trees.owned().contains(partition))
+            && self.buffer.get(store_key.as_bytes()).is_none()
+            && let Err(LoadError::Damaged(damaged)) = self.read_from_store(store_key, store)
+        {
+            self.quarantine_row(store_key, partition, &damaged, out);
+        }
+    }
+
+    /// Like [`Self::quarantine_unnamed`], but deletes a row of a dropped bucket, which nobody would heal.
+    pub(super) fn quarantine_row(
+        &mut self,
+        store_key: &StoreKey,
+        partition: Partition,
+        damaged: &Damaged,
+        out: &mut Effects,
+    ) {
+        self.quarantine_unnamed(store_key, partition, damaged, out);
+        if store_key
+            .object_key()
+            .is_ok_and(|name| name.is_some_and(|name| self.lifecycles.is_dropped(&name)))
+        {
+            self.quarantine.discard(store_key, &mut self.commits, out);
+        }
+    }
+
     /// Quarantines a damaged object.
     pub(super) fn quarantine_object(
         &mut self,

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use super::listing::wants_bucket;
 use super::read::OldState;
 use super::{Replica, Unreadable, WriteCause};
 use crate::encoded::EncodedState;
@@ -12,7 +13,7 @@ use crate::lifecycle::Lifecycles;
 use crate::object::{BucketName, Key, ObjectKey, ObjectState, StrongState};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::Effects;
-use crate::protocol::store::{KeyRange, Keyspace, ReadStore};
+use crate::protocol::store::{KeyRange, Keyspace, PAGE_BYTES, ReadPriority, ReadStore, Warmup};
 use crate::replica::StoreKey;
 use crate::time::WallTime;
 use crate::token::Partition;
@@ -108,6 +109,15 @@ impl Replica {
         if self.quarantine.contains(key.store_key()) {
             self.quarantine.release(key.store_key(), &mut self.commits, out);
         }
+    }
+
+    /// The reads of [`Self::inspect`].
+    pub(crate) fn warm_inspection(&self, bucket: &BucketName, range: &KeyRange) -> Warmup {
+        let (bucket, range, limit) =
+            (bucket.clone(), range.clone(), self.limits.inspected_rows.min(MAX_PAGE_ROWS));
+        Warmup::new(ReadPriority::Repair, move |store| {
+            store.scan_filtered(&range, limit, PAGE_BYTES, &wants_bucket(&bucket))
+        })
     }
 
     /// Checks the next page of `range` for live data in `bucket`. Scans keys first, and loads only the rows

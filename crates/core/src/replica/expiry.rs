@@ -186,6 +186,9 @@ impl Expiry {
     }
 
     pub(super) fn finish(&mut self, step: ExpiryStep<'_>) -> ExpiryOutcome {
+        for &(token, expiry) in &step.pass.later_expiries {
+            self.marks.add(token, Extent::Leaf, expiry);
+        }
         ExpiryOutcome { strong_keys: step.strong_keys, bytes: step.pass.finish(&mut self.marks) }
     }
 }

@@ -17,7 +17,7 @@ use crate::identity::ActorId;
 use crate::object::{Content, ObjectKey, ObjectState};
 use crate::protocol::collect::{Candidate, CollectRound, DropCounts, PRUNE_THRESHOLD};
 use crate::protocol::effect::{Effects, Ticket};
-use crate::protocol::store::ReadStore;
+use crate::protocol::store::{ReadStore, RowSummary};
 use crate::time::WallTime;
 use crate::token::Partition;
 use crate::types::{Head, compact_row, without_expired};
@@ -97,6 +97,16 @@ impl Replica {
         }
     }
 
+    /// Like [`Self::mark_row`], for a row whose value was not read.
+    pub(super) fn mark_summarized(&mut self, key: &ObjectKey, summary: &RowSummary, now: WallTime) {
+        if let Some(due) = summary.expires_at {
+            self.expiry.mark(key, Extent::Leaf, due);
+        }
+        if summary.is_due(now) {
+            self.collector.mark(key, Extent::Leaf, now);
+        }
+    }
+
     /// Runs one step of the expiry passes. Unless `may_strip` is set, plain values are left for collection.
     pub fn expire(
         &mut self,
@@ -106,9 +116,10 @@ impl Replica {
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> ExpiryOutcome {
-        let mut step = ExpiryStep::new(PassStep::new(partitions, &self.limits), may_strip);
+        let mut step =
+            ExpiryStep::new(PassStep::new(partitions, &self.limits, self.now.wall), may_strip);
         while let Some((key, encoded)) =
-            self.expiry.next_row(&mut step, &Rows::new(&self.buffer, store))
+            self.expiry.next_row(&mut step, &Rows::new(&self.buffer, &self.quarantine, store))
         {
             if self.lifecycles.check(&key).is_ok()
                 && let Some(state) = self.expiry.strip(
@@ -146,7 +157,11 @@ impl Replica {
             lifecycles: &self.lifecycles,
             limits: &self.limits,
         };
-        let members = Members::new(Rows::new(&self.buffer, store), &self.quarantine, &self.limits);
+        let members = Members::new(
+            Rows::new(&self.buffer, &self.quarantine, store),
+            &self.quarantine,
+            &self.limits,
+        );
         self.collector.find_candidates(&search, &members, &mut self.expiry)
     }
 

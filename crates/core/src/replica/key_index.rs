@@ -331,13 +331,42 @@ impl KeyIndexes {
         self.get_mut(step.bucket, step.order).expect("no index is dropped during a build step")
     }
 
-    /// The partitions that the build has yet to cover, each with its last indexed row.
-    pub(super) fn uncovered(&mut self, step: &BuildStep<'_>) -> Vec<(Partition, Option<StoreKey>)> {
-        let index = self.building(step);
-        let missing = step.partitions.difference(&index.head.covered);
+    fn get(&self, bucket: &BucketName, order: Order) -> Option<&KeyIndex> {
+        self.indexes
+            .get(bucket)?
+            .iter()
+            .find(|index| index.head.order == order && !index.is_invalid)
+    }
+
+    /// Those of `partitions` that a bucket's index has yet to cover, each with its last indexed row.
+    pub(super) fn uncovered(
+        &self,
+        bucket: &BucketName,
+        order: Order,
+        partitions: &BTreeSet<Partition>,
+    ) -> Vec<(Partition, Option<StoreKey>)> {
+        let index = self.get(bucket, order);
+        let missing = partitions
+            .iter()
+            .filter(|partition| index.is_none_or(|index| !index.head.covered.contains(partition)));
         missing
-            .map(|&partition| (partition, index.build_cursors.get(&partition).cloned()))
+            .map(|partition| {
+                (*partition, index.and_then(|index| index.build_cursors.get(partition).cloned()))
+            })
             .collect()
+    }
+
+    /// Returns a reader if a bucket's index durably covers these partitions.
+    pub(super) fn reader(
+        &self,
+        bucket: &BucketName,
+        order: Order,
+        partitions: &BTreeSet<Partition>,
+    ) -> Option<IndexReader> {
+        let index = self.get(bucket, order)?;
+        let is_ready =
+            index.build_ticket <= self.synced && partitions.is_subset(&index.head.covered);
+        is_ready.then(|| IndexReader { id: index.id, bucket: bucket.clone() })
     }
 
     /// Indexes a partition's next objects. A `resume_after` of `None` marks the partition as fully indexed.
@@ -371,7 +400,6 @@ impl KeyIndexes {
         commits: &mut CommitQueue,
         out: &mut Effects,
     ) -> Option<IndexReader> {
-        let synced = self.synced;
         let index = self.building(&step);
         if !step.batch.is_empty() {
             index.build_ticket = commits.write(step.batch, out);
@@ -379,9 +407,7 @@ impl KeyIndexes {
         if index.head.used_at.after(SAVE_INTERVAL) < now {
             (index.head.used_at, index.is_saved) = (now, false);
         }
-        let is_ready =
-            index.build_ticket <= synced && step.partitions.is_subset(&index.head.covered);
-        is_ready.then(|| IndexReader { id: index.id, bucket: step.bucket.clone() })
+        self.reader(step.bucket, step.order, step.partitions)
     }
 
     pub(super) fn check_invariants(&self) {

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::changes::fingerprint;
-use super::key_index::{BuildStep, IndexEntry, IndexReader, Order, is_key_of};
+use super::key_index::{IndexEntry, IndexReader, Order, is_key_of};
 use super::lost::{may_be_key_of, member_range};
 use super::rows::{Row, RowPage, Rows};
-use super::{Replica, StoreKey, Unreadable};
+use super::{Replica, ReplicaLimits, StoreKey, Unreadable};
 use crate::encoded::EncodedState;
 use crate::object::{BucketName, Generation, Key, ObjectKey};
 use crate::protocol::changes::{ChangeEntry, ChangesPage, ChangesRequest, Fingerprint};
@@ -19,7 +19,7 @@ use crate::protocol::members::{IndexQuery, IndexResponse};
 use crate::protocol::request::{
     Evidence, ListEntry, ListPage, ListPosition, ListRequest, MemberListing,
 };
-use crate::protocol::store::{KeyRange, PAGE_BYTES, ReadStore};
+use crate::protocol::store::{KeyRange, PAGE_BYTES, ReadStore, RowSummary};
 use crate::token::{Partition, PartitionCount, Token};
 use crate::types::Head;
 
@@ -43,15 +43,12 @@ impl Replica {
         out: &mut Effects,
     ) -> Result<ListPage, Unreadable> {
         self.quarantine.check_listing(request)?;
-        let after = request.after.as_ref().map(|ListPosition(after)| after);
-        let range = StoreKey::range_after(partitions, request.partition, after);
+        let range = listed_range(partitions, request);
         let generation = self.lifecycles.generation(&request.bucket);
         let Some(MemberListing { key, query, .. }) = &request.members else {
             let page = self.list_objects(partitions, request, &range, store, out)?;
             return Ok(ListPage { generation, ..page });
         };
-        let members = member_range(Token::for_key(request.bucket.as_bytes(), key.as_bytes()));
-        let range = KeyRange { from: range.from.max(members.from), to: members.to };
         let page = match query {
             Some(query) => {
                 let head = self.object_key(&request.bucket, key.clone());
@@ -75,9 +72,10 @@ impl Replica {
         if self.is_bucket_empty(request.partition, &request.bucket) {
             return Ok(ListPage { evidence: Some(evidence), ..ListPage::default() });
         }
+        let (limit, wants_value) = (self.limits.page_rows, wants_bucket(&request.bucket));
         let scan = match self.sparse_rows(partitions, request, range, store, out)? {
             Some(scan) => scan,
-            None => self.rows(store).read_page(range, self.limits.page_rows)?,
+            None => self.rows(store).read_filtered(range, limit, PAGE_BYTES, &wants_value)?,
         };
         self.check_undamaged(request, range, &scan, out)?;
         let mut member_bytes = BTreeMap::<_, u64>::new();
@@ -135,7 +133,7 @@ impl Replica {
             return Err(Unreadable("a member is damaged".to_owned()));
         }
         let response = if self.trees.locate(head).is_some() {
-            let (rows, now) = (Rows::new(&self.buffer, store), self.now.instant);
+            let (rows, now) = (Rows::new(&self.buffer, &self.quarantine, store), self.now.instant);
             let response = self.member_indexes.query(head, query, &rows, &self.limits, now)?;
             self.cache.lend(self.member_indexes.bytes());
             response
@@ -183,6 +181,13 @@ impl Replica {
         Ok(page)
     }
 
+    /// Whether a token-order listing of a bucket uses an index.
+    pub(super) fn is_sparse(&self, partition: Partition, bucket: &BucketName) -> bool {
+        let bytes = self.trees.bucket_usage(partition, bucket).map_or(0, |usage| usage.bytes);
+        self.trees.bytes(partition)
+            > bytes.saturating_mul(SPARSE_RATIO).saturating_add(self.limits.sparse_bytes)
+    }
+
     /// Reads a bucket's next rows, including member rows, in a range of one partition. Returns `None` if the
     /// caller should scan all buckets instead, because there is little other data or the index is not built
     /// yet.
@@ -195,11 +200,7 @@ impl Replica {
         out: &mut Effects,
     ) -> Result<Option<RowPage>, Unreadable> {
         let (bucket, partition) = (&request.bucket, request.partition);
-        let bucket_bytes =
-            self.trees.bucket_usage(partition, bucket).map_or(0, |usage| usage.bytes);
-        if self.trees.bytes(partition)
-            <= bucket_bytes.saturating_mul(SPARSE_RATIO).saturating_add(self.limits.sparse_bytes)
-        {
+        if !self.is_sparse(partition, bucket) {
             return Ok(None);
         }
         let Some(index) =
@@ -278,8 +279,7 @@ impl Replica {
             KeysPage { partitions: partitions.iter().copied().collect(), ..KeysPage::default() };
         let evidence = page.evidence.insert(self.evidence(&page.partitions));
         let Some(index) = index else { return Ok(page) };
-        let share = u64::from(request.limit) * partitions.len() as u64 / u64::from(count.get());
-        let limit = ((share + share / 8 + EXTRA_KEYS) as usize).min(self.limits.page_keys);
+        let limit = keys_limit(request, partitions.len(), count, &self.limits);
         let Some((keys, end_key)) =
             index.read_keys(request, limit, &self.rows(store), &self.lifecycles)?
         else {
@@ -317,51 +317,34 @@ impl Replica {
         out: &mut Effects,
     ) -> Result<Option<IndexReader>, Unreadable> {
         let (generation, now) = (self.lifecycles.generation(bucket), self.now.wall);
-        let mut step = self.key_indexes.start_build(bucket, generation, order, partitions, now);
-        let result = self.build_key_index(bucket, &mut step, store, out);
-        let reader = self.key_indexes.finish_build(step, now, &mut self.commits, out);
-        result.map(|()| reader)
-    }
-
-    fn build_key_index(
-        &mut self,
-        bucket: &BucketName,
-        step: &mut BuildStep<'_>,
-        store: &dyn ReadStore,
-        out: &mut Effects,
-    ) -> Result<(), Unreadable> {
         let count =
             self.trees.partitions().expect("only a replica with partitions has rows to index");
-        let (mut rows_left, mut bytes_left) = (self.limits.index_rows, PAGE_BYTES);
-        for (partition, after) in self.key_indexes.uncovered(step) {
-            let (mut objects, mut resume_after) = (Vec::new(), None);
-            if !self.is_bucket_empty(partition, bucket) {
-                if rows_left == 0 || bytes_left == 0 {
-                    break;
-                }
-                let range =
-                    StoreKey::range_after(count, partition, after.as_ref().map(StoreKey::as_bytes));
-                let page = self.rows(store).read_page_bounded(&range, rows_left, bytes_left)?;
-                rows_left = rows_left.saturating_sub(page.rows.len().max(1));
-                bytes_left = bytes_left
-                    .saturating_sub(page.rows.iter().map(Row::bytes).sum::<u64>() as usize);
-                resume_after = page.resume_after;
-                for row in page.rows {
-                    match row.object {
-                        // The object is indexed when it is healed.
-                        Err(damaged) => {
-                            self.quarantine_unnamed(&row.store_key, partition, &damaged, out);
-                        }
-                        Ok(object) if is_key_of(&object.0, bucket, &self.lifecycles) => {
-                            objects.push(object);
-                        }
-                        Ok(_) => {}
+        let (empty, uncovered): (Vec<_>, Vec<_>) = self
+            .key_indexes
+            .uncovered(bucket, order, partitions)
+            .into_iter()
+            .partition(|(partition, _)| self.is_bucket_empty(*partition, bucket));
+        let mut pages =
+            read_unindexed(&self.rows(store), bucket, count, &uncovered, self.limits.index_rows)?;
+        pages.extend(empty.into_iter().map(|(partition, _)| (partition, RowPage::default())));
+        let mut step = self.key_indexes.start_build(bucket, generation, order, partitions, now);
+        for (partition, page) in pages {
+            let mut objects = Vec::new();
+            for row in page.rows {
+                match row.object {
+                    // The object is indexed when it is healed.
+                    Err(damaged) => {
+                        self.quarantine_unnamed(&row.store_key, partition, &damaged, out)
                     }
+                    Ok(object) if is_key_of(&object.0, bucket, &self.lifecycles) => {
+                        objects.push(object)
+                    }
+                    Ok(_) => {}
                 }
             }
-            self.key_indexes.extend(step, partition, objects, resume_after);
+            self.key_indexes.extend(&mut step, partition, objects, page.resume_after);
         }
-        Ok(())
+        Ok(self.key_indexes.finish_build(step, now, &mut self.commits, out))
     }
 
     /// Returns the next page of a bucket's log, or `None` if the log is missing or unreadable. `is_primary`
@@ -441,6 +424,57 @@ impl Replica {
     }
 }
 
-fn max_entries(request: &ListRequest) -> usize {
+/// The rows that a listing covers: the rest of its partition, or of its collection.
+pub(super) fn listed_range(partitions: PartitionCount, request: &ListRequest) -> KeyRange {
+    let after = request.after.as_ref().map(|ListPosition(after)| after);
+    let range = StoreKey::range_after(partitions, request.partition, after);
+    let Some(MemberListing { key, .. }) = &request.members else { return range };
+    let members = member_range(Token::for_key(request.bucket.as_bytes(), key.as_bytes()));
+    KeyRange { from: range.from.max(members.from), to: members.to }
+}
+
+/// Skips the large values of other buckets.
+pub(super) fn wants_bucket(bucket: &BucketName) -> impl Fn(&Bytes, Option<&RowSummary>) -> bool {
+    move |key, _| {
+        ObjectKey::from_store_key(StoreKey::from_bytes(key.clone()))
+            .is_none_or(|key| key.bucket() == bucket)
+    }
+}
+
+/// Reads up to `max_rows` rows for a bucket's index, from the given position in each partition.
+pub(super) fn read_unindexed(
+    rows: &Rows<'_>,
+    bucket: &BucketName,
+    count: PartitionCount,
+    uncovered: &[(Partition, Option<StoreKey>)],
+    max_rows: usize,
+) -> Result<Vec<(Partition, RowPage)>, Unreadable> {
+    let (mut pages, mut rows_left, mut bytes_left) = (Vec::new(), max_rows, PAGE_BYTES);
+    for (partition, after) in uncovered {
+        if rows_left == 0 || bytes_left == 0 {
+            break;
+        }
+        let range =
+            StoreKey::range_after(count, *partition, after.as_ref().map(StoreKey::as_bytes));
+        let page = rows.read_filtered(&range, rows_left, bytes_left, &wants_bucket(bucket))?;
+        rows_left = rows_left.saturating_sub(page.len().max(1));
+        bytes_left = bytes_left.saturating_sub(page.bytes() as usize);
+        pages.push((*partition, page));
+    }
+    Ok(pages)
+}
+
+/// The number of keys that a shard with this many of the partitions returns.
+pub(super) fn keys_limit(
+    request: &KeysRequest,
+    partitions: usize,
+    count: PartitionCount,
+    limits: &ReplicaLimits,
+) -> usize {
+    let share = u64::from(request.limit) * partitions as u64 / u64::from(count.get());
+    ((share + share / 8 + EXTRA_KEYS) as usize).min(limits.page_keys)
+}
+
+pub(super) fn max_entries(request: &ListRequest) -> usize {
     request.limit.max(1) as usize
 }

@@ -1,15 +1,23 @@
 //! Work on whole partitions: scrubbing them, saving and loading their trees, and deleting those that were
 //! handed over (rules 12 and 17).
 
+use std::time::Duration;
+
+use super::cache::Summary;
+use super::changes::WriteCause;
 use super::expiry::DueTimes;
 use super::marks::Extent;
+use super::read::OldState;
 use super::rows::{Row, Rows};
-use super::scrub::ScrubProgress;
+use super::scrub::{ScrubPage, ScrubProgress};
 use super::trees::PartitionTree;
 use super::{Replica, StoreKey, Unreadable, delete_snapshot, quarantine_row};
 use crate::identity::BootNumber;
+use crate::object::ObjectKey;
 use crate::protocol::effect::Effects;
-use crate::protocol::store::{Batch, Keyspace, NextPage, ReadStore, StoreError};
+use crate::protocol::store::{
+    Batch, Keyspace, ReadPriority, ReadStore, RowSummary, StoreError, Warmup,
+};
 use crate::time::{Now, WallTime};
 use crate::token::Partition;
 
@@ -23,18 +31,31 @@ pub struct PurgeStep {
 }
 
 impl Replica {
+    /// The next page to scrub, of about `max_bytes` but at least one object; `None` if no scrub is due.
+    pub fn next_scrub_page(
+        &self,
+        now: Now,
+        interval: Duration,
+        max_bytes: u64,
+    ) -> Option<ScrubPage> {
+        self.scrub.next_page(&self.trees, &self.lifecycles, now, interval, max_bytes)
+    }
+
     /// Scrubs one page. Returns the progress and the number of bytes read.
     pub fn scrub_page(
         &mut self,
         now: Now,
-        partition: Partition,
-        page: &NextPage,
+        page: &ScrubPage,
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<(ScrubProgress, u64), Unreadable> {
+        let partition = page.partition;
         let mut tree = self.scrub.resume(partition).unwrap_or_else(|| self.trees.new_tree());
-        let page = self.rows(store).read_page(&page.range, page.limit)?;
-        let bytes = self.scrub.record_page(&page.rows);
+        let page = page.read(&self.rows(store))?;
+        let bytes = page.bytes();
+        for (key, summary) in page.summaries() {
+            self.scrub_summary(&key, summary, &mut tree, now.wall, out);
+        }
         for row in page.rows {
             self.scrub_row(row, partition, &mut tree, now.wall, out);
         }
@@ -54,6 +75,24 @@ impl Replica {
         Ok((progress, bytes))
     }
 
+    fn scrub_summary(
+        &mut self,
+        key: &ObjectKey,
+        summary: &RowSummary,
+        tree: &mut PartitionTree,
+        wall: WallTime,
+        out: &mut Effects,
+    ) {
+        if self.lifecycles.is_dropped(key) {
+            let before = OldState::Replaced(Summary::from_stored(summary));
+            self.write_state(key, &before, None, WriteCause::Maintenance, out);
+        } else if let Some((_, leaf)) = self.trees.locate(key) {
+            self.scrub.announce_bucket(key, out);
+            tree.add_summarized(self.trees.track_bucket(key.bucket()), leaf, key, summary);
+            self.mark_summarized(key, summary, wall);
+        }
+    }
+
     fn scrub_row(
         &mut self,
         row: Row,
@@ -63,16 +102,7 @@ impl Replica {
         out: &mut Effects,
     ) {
         match row.object {
-            Err(damaged) => {
-                self.quarantine_unnamed(&row.store_key, partition, &damaged, out);
-                if row
-                    .store_key
-                    .object_key()
-                    .is_ok_and(|name| name.is_some_and(|name| self.lifecycles.is_dropped(&name)))
-                {
-                    self.quarantine.discard(&row.store_key, &mut self.commits, out);
-                }
-            }
+            Err(damaged) => self.quarantine_row(&row.store_key, partition, &damaged, out),
             Ok((key, state)) if self.lifecycles.is_dropped(&key) => {
                 self.delete_dropped(&key, state, partition, out);
             }
@@ -97,19 +127,18 @@ impl Replica {
     pub(super) fn scrub(
         &mut self,
         now: Now,
-        interval: std::time::Duration,
+        interval: Duration,
         max_bytes: u64,
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Option<ScrubProgress> {
-        let (partition, page) =
-            self.scrub.next_page(&self.trees, now.instant, interval, max_bytes)?;
-        Some(self.scrub_page(now, partition, &page, store, out).expect("readable").0)
+        let page = self.next_scrub_page(now, interval, max_bytes)?;
+        Some(self.scrub_page(now, &page, store, out).expect("readable").0)
     }
 
     /// Recomputes the dirty leaves of all trees. Returns whether there were any.
     pub fn recompute_dirty_leaves(&mut self, store: &dyn ReadStore) -> bool {
-        let rows = Rows::new(&self.buffer, store);
+        let rows = Rows::new(&self.buffer, &self.quarantine, store);
         // The recomputed leaves exclude damaged objects, so evict those from the cache. Otherwise a later
         // write would subtract the cached state from the tree.
         self.trees.recompute_dirty_leaves(&rows, |damaged| self.cache.remove(damaged))
@@ -145,6 +174,23 @@ impl Replica {
             let range = StoreKey::range_after(partitions, partition, None);
             self.buffer.range(&range).next().is_none()
         })
+    }
+
+    /// The reads of [`Self::purge`].
+    pub(crate) fn warm_purge(
+        &self,
+        partition: Partition,
+        after: Option<&StoreKey>,
+        limit: usize,
+    ) -> Option<Warmup> {
+        let range = StoreKey::range_after(
+            self.trees.partitions()?,
+            partition,
+            after.map(StoreKey::as_bytes),
+        );
+        Some(Warmup::new(ReadPriority::Cleanup, move |store| {
+            store.scan_keys(Keyspace::Objects, &range, limit)
+        }))
     }
 
     /// Deletes up to `limit` of a partition's objects following `after`, and retires its actor id. The final

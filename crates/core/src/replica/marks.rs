@@ -6,13 +6,15 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use bytes::Bytes;
+
 use super::StoreKey;
 use super::limits::ReplicaLimits;
-use super::rows::{Row, RowPage, Rows};
+use super::rows::{Row, Rows};
 use crate::encoded::EncodedState;
 use crate::merkle::LeafIndex;
 use crate::object::ObjectKey;
-use crate::protocol::store::{KeyRange, NextPage, PAGE_BYTES};
+use crate::protocol::store::{KeyRange, PAGE_BYTES, ReadPriority, RowSummary, Warmup};
 use crate::time::WallTime;
 use crate::token::{Partition, PartitionCount, Token};
 
@@ -149,18 +151,25 @@ impl Marks {
         active.map(|(&partition, _)| partition)
     }
 
-    /// The page that the next step of these passes will read; `None` if they are finished.
-    pub(crate) fn next_page(
+    /// The reads of the next step of these passes at time `now`; `None` if they are finished.
+    pub(crate) fn warmup(
         &self,
         partitions: &[Partition],
         limits: &ReplicaLimits,
-    ) -> Option<NextPage> {
+        now: WallTime,
+    ) -> Option<Warmup> {
         let marks = partitions.iter().filter_map(|partition| self.by_partition.get(partition));
-        let mut ranges = marks.flat_map(|marks| &marks.pass).take(RANGES_PER_STEP).cloned();
-        Some(NextPage {
-            range: ranges.next()?,
-            extra_ranges: ranges.collect(),
-            limit: limits.marked_rows,
+        let ranges: Vec<_> =
+            marks.flat_map(|marks| &marks.pass).take(RANGES_PER_STEP).cloned().collect();
+        let max_rows = limits.marked_rows;
+        (!ranges.is_empty()).then(|| {
+            Rows::warmup(ReadPriority::Cleanup, move |rows| {
+                ranges.iter().try_fold((max_rows, PAGE_BYTES), |(limit, bytes), range| {
+                    let page = rows.read_filtered(range, limit, bytes, &wants_due(now)).ok()?;
+                    let limit = limit.checked_sub(page.len()).filter(|limit| *limit > 0)?;
+                    Some((limit, bytes.checked_sub(page.bytes() as usize)?))
+                })
+            })
         })
     }
 
@@ -179,6 +188,11 @@ impl Marks {
     }
 }
 
+/// Skips the neighbours of a marked row that have nothing due at `now`.
+fn wants_due(now: WallTime) -> impl Fn(&Bytes, Option<&RowSummary>) -> bool {
+    move |_, summary| summary.is_none_or(|summary| summary.is_due(now))
+}
+
 /// A cursor over the marked rows visited in one step, which may span several partitions. It borrows neither
 /// the marks nor the rows, so the caller can modify both while iterating.
 pub(super) struct PassStep<'a> {
@@ -188,6 +202,9 @@ pub(super) struct PassStep<'a> {
     rows_left: usize,
     bytes: usize,
     page: Option<MarkedPage>,
+    now: WallTime,
+    /// The rows that were skipped because they expire later.
+    pub(super) later_expiries: Vec<(Token, WallTime)>,
 }
 
 /// The rows left to visit in the current page.
@@ -199,9 +216,15 @@ struct MarkedPage {
 }
 
 impl<'a> PassStep<'a> {
-    pub(super) const fn new(partitions: &'a [Partition], limits: &ReplicaLimits) -> Self {
+    pub(super) const fn new(
+        partitions: &'a [Partition],
+        limits: &ReplicaLimits,
+        now: WallTime,
+    ) -> Self {
         Self {
             partitions,
+            now,
+            later_expiries: Vec::new(),
             ranges_left: RANGES_PER_STEP,
             rows_left: limits.marked_rows,
             bytes: 0,
@@ -248,19 +271,23 @@ impl<'a> PassStep<'a> {
                 continue;
             };
             self.ranges_left -= 1;
-            // If the range can't be read, the next scrub marks it again.
-            let Ok(RowPage { rows, resume_after }) =
-                rows.read_page_bounded(&range, self.rows_left, PAGE_BYTES - self.bytes)
+            let max_bytes = PAGE_BYTES - self.bytes;
+            // A failed scan stops the node, whose next start marks the rows again.
+            let Ok(page) =
+                rows.read_filtered(&range, self.rows_left, max_bytes, &wants_due(self.now))
             else {
                 continue;
             };
             // Buffered rows can push a page over the limit.
-            self.rows_left = self.rows_left.saturating_sub(rows.len());
-            self.bytes += rows.iter().map(Row::bytes).sum::<u64>() as usize;
+            self.rows_left = self.rows_left.saturating_sub(page.len());
+            self.bytes += page.bytes() as usize;
+            let expiries =
+                page.skipped.iter().map(|(key, summary)| key.token().zip((*summary)?.expires_at));
+            self.later_expiries.extend(expiries.flatten());
             return Some(MarkedPage {
                 range,
-                rows: rows.into_iter(),
-                resume_after,
+                rows: page.rows.into_iter(),
+                resume_after: page.resume_after,
                 last_visited: None,
             });
         }

@@ -218,6 +218,14 @@ impl MemberIndexes {
         self.insert(index, now);
     }
 
+    /// The rows that the next query of a collection has yet to index.
+    pub(super) fn unindexed(&self, head: &ObjectKey, query: &IndexQuery) -> Option<KeyRange> {
+        match self.indexes.get(&head.token().member_range().0) {
+            Some(index) if index.floor >= query.floor => index.unindexed.clone(),
+            _ => MemberIndex::new(head, query).unindexed,
+        }
+    }
+
     /// Runs an index query on a collection, which must have no quarantined members.
     pub(super) fn query(
         &mut self,

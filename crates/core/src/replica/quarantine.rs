@@ -6,12 +6,12 @@
 //! healed, because acknowledged writes may be missing (rule 19, lost data; the trap "damaged objects"). The
 //! quarantine is persisted, so it survives restarts.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
 
 use super::commits::CommitQueue;
-use super::rows::Damaged;
 use super::salvage::Ownership;
 use super::{StoreKey, Unreadable, decode_record, delete_snapshot};
 use crate::encoded::EncodedState;
@@ -25,6 +25,10 @@ use crate::token::{Partition, PartitionCount, Token};
 
 const PREFIX: &[u8] = b"quarantine/";
 
+/// Stored bytes that have a wrong checksum or can't be decoded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Damaged(pub(super) String);
+
 /// The quarantined objects. If a record doesn't contain the object's name, the name is learned from the next
 /// read or write.
 #[derive(Clone, Debug, Default)]
@@ -34,6 +38,8 @@ pub(crate) struct Quarantine {
     /// The partitions that have no other owner to heal from.
     sole_owned: BTreeSet<Partition>,
     objects: BTreeMap<StoreKey, QuarantineEntry>,
+    /// Damaged objects that a scan has met in this step, and that are not quarantined yet.
+    pub(super) suspects: RefCell<Vec<StoreKey>>,
     /// Whether a placeholder was loaded. Looking for one takes a hash, which most requests can skip.
     has_placeholders: bool,
     damaged_count: u64,

@@ -5,12 +5,12 @@
 //! quarantine, or an absent object if there is none.
 
 use super::cache::{CachedVersions, ObjectCache, Summary};
-use super::rows::Damaged;
+use super::quarantine::Damaged;
 use super::{Replica, StoreKey, Unreadable, Write, decode_record};
 use crate::encoded::EncodedState;
 use crate::object::{DecodeError, ObjectDigest, ObjectKey, ObjectState};
 use crate::protocol::effect::Effects;
-use crate::protocol::store::{Keyspace, ReadStore, StoreError};
+use crate::protocol::store::{Keyspace, ReadStore, StoreError, Summarized};
 
 /// The state of an object before a write.
 #[derive(Clone, Debug)]
@@ -127,7 +127,10 @@ impl Replica {
         let store_key = key.store_key();
         if !self.quarantine.contains(store_key)
             && self.buffer.get(store_key.as_bytes()).is_none()
-            && let Some(digest) = self.cache.digest(store_key)
+            && let Some(digest) = self
+                .cache
+                .digest(store_key)
+                .or_else(|| Some(stored_summary(store_key, store)?.digest))
         {
             return Ok(Some(digest));
         }
@@ -135,7 +138,7 @@ impl Replica {
     }
 
     /// Reads a state from the store, ignoring unsynced writes.
-    fn read_from_store(
+    pub(super) fn read_from_store(
         &mut self,
         store_key: &StoreKey,
         store: &dyn ReadStore,
@@ -171,8 +174,11 @@ impl Replica {
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<OldState, Unreadable> {
+        // A quarantined object is in no tree, although its summary may be intact.
+        let is_in_tree = !self.quarantine.contains(store_key);
+        let stored = || is_in_tree.then(|| stored_summary(store_key, store))?;
         self.load_cached_or_full(store_key, key, store, out, |cache| {
-            cache.summary(store_key).map(OldState::Replaced)
+            cache.summary(store_key).or_else(stored).map(OldState::Replaced)
         })
     }
 
@@ -236,6 +242,14 @@ impl Replica {
         };
         let current = decode_or_default(&before)?;
         Ok((before, current))
+    }
+}
+
+/// The summary of a large object in the store.
+fn stored_summary(store_key: &StoreKey, store: &dyn ReadStore) -> Option<Summary> {
+    match store.get_summarized(store_key.as_bytes()) {
+        Ok(Some(Summarized::Summary(summary))) => Some(Summary::from_stored(&summary)),
+        _ => None,
     }
 }
 

@@ -2,14 +2,19 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+
 use super::buffer::Buffer;
+use super::quarantine::{Damaged, Quarantine};
 use super::{StoreKey, Unreadable, decode_record};
+use crate::collections::KeyHasher;
 use crate::encoded::EncodedState;
 use crate::merkle::{LeafIndex, TreeSum};
 use crate::object::ObjectKey;
 use crate::protocol::message::LeafItem;
 use crate::protocol::store::{
-    KeyRange, Keyspace, PAGE_BYTES, ReadStore, ScanItem, StoreError, scan_bounded,
+    FilteredPage, KeyRange, PAGE_BYTES, ReadPriority, ReadStore, RowSummary, StoreError,
+    ValueFilter, Warmup,
 };
 use crate::token::{Partition, PartitionCount, Token};
 
@@ -27,16 +32,35 @@ impl Row {
     }
 }
 
-/// Stored bytes that have a wrong checksum or can't be decoded.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Damaged(pub(super) String);
-
 /// One page of the objects in a range.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct RowPage {
     pub(super) rows: Vec<Row>,
+    /// The large objects whose values a filter has skipped. They may be damaged, but are not quarantined.
+    pub(super) skipped: Vec<(StoreKey, Option<RowSummary>)>,
     /// The last key that was read, if there may be more after it.
     pub(super) resume_after: Option<StoreKey>,
+}
+
+impl RowPage {
+    pub(super) fn len(&self) -> usize {
+        self.rows.len() + self.skipped.len()
+    }
+
+    /// About how many bytes were read.
+    pub(super) fn bytes(&self) -> u64 {
+        let skipped =
+            self.skipped.iter().map(|(key, _)| key.as_bytes().len() + RowSummary::ENCODED_BYTES);
+        self.rows.iter().map(Row::bytes).sum::<u64>() + skipped.sum::<usize>() as u64
+    }
+
+    /// The skipped objects that have a summary.
+    pub(super) fn summaries(&self) -> impl Iterator<Item = (ObjectKey, &RowSummary)> {
+        let skipped = self.skipped.iter();
+        skipped.filter_map(|(key, summary)| {
+            Some((ObjectKey::from_store_key(key.clone())?, summary.as_ref()?))
+        })
+    }
 }
 
 /// The objects of a leaf.
@@ -53,12 +77,27 @@ pub(super) type ObjectBuffer = Buffer<(ObjectKey, Option<EncodedState>)>;
 /// A read-only view of a shard's objects: the store, overlaid with the object buffer.
 pub(crate) struct Rows<'a> {
     buffer: &'a ObjectBuffer,
+    quarantine: &'a Quarantine,
     store: &'a dyn ReadStore,
 }
 
 impl<'a> Rows<'a> {
-    pub(super) const fn new(buffer: &'a ObjectBuffer, store: &'a dyn ReadStore) -> Self {
-        Self { buffer, store }
+    pub(super) const fn new(
+        buffer: &'a ObjectBuffer,
+        quarantine: &'a Quarantine,
+        store: &'a dyn ReadStore,
+    ) -> Self {
+        Self { buffer, quarantine, store }
+    }
+
+    /// Prepares a read for another thread, which sees only the store.
+    pub(crate) fn warmup<T>(
+        priority: ReadPriority,
+        read: impl Fn(&Rows<'_>) -> T + Send + Sync + 'static,
+    ) -> Warmup {
+        Warmup::new(priority, move |store| {
+            read(&Rows::new(&Buffer::new(KeyHasher::default()), &Quarantine::default(), store))
+        })
     }
 
     /// The underlying store, which has only synced writes.
@@ -81,10 +120,7 @@ impl<'a> Rows<'a> {
 
     /// Scans a range, reading at most `limit` objects from the store and overlaying the buffered states.
     pub(super) fn scan_rows(&self, range: &KeyRange, limit: usize) -> Result<RowPage, Unreadable> {
-        let stored =
-            self.store.scan(Keyspace::Objects, range, limit).map_err(Unreadable::from_error)?;
-        let has_more = stored.len() == limit;
-        self.overlay_buffer(range, stored, has_more)
+        self.read_page_bounded(range, limit, usize::MAX)
     }
 
     /// Like [`Self::scan_rows`], but returns fewer objects if they are large.
@@ -99,22 +135,34 @@ impl<'a> Rows<'a> {
         limit: usize,
         max_bytes: usize,
     ) -> Result<RowPage, Unreadable> {
-        let result = scan_bounded(self.store, Keyspace::Objects, range, limit, max_bytes);
-        let (stored, has_more) = result.map_err(Unreadable::from_error)?;
-        self.overlay_buffer(range, stored, has_more)
+        self.read_filtered(range, limit, max_bytes, &|_, _| true)
     }
 
-    fn overlay_buffer(
+    /// Like [`Self::read_page_bounded`], but may skip the large values that the filter rejects.
+    pub(super) fn read_filtered(
         &self,
         range: &KeyRange,
-        stored: Vec<ScanItem>,
-        has_more: bool,
+        limit: usize,
+        max_bytes: usize,
+        wants_value: ValueFilter<'_>,
     ) -> Result<RowPage, Unreadable> {
-        let resume_after = has_more
-            .then(|| stored.last().map(|item| StoreKey::from_bytes(item.key.clone())))
-            .flatten();
+        // A damaged value keeps its summary, but must stay out of trees. Otherwise nobody would heal it.
+        let is_quarantined = |key: &Bytes| {
+            !self.quarantine.is_empty()
+                && self.quarantine.contains(&StoreKey::from_bytes(key.clone()))
+        };
+        let wants_value: ValueFilter<'_> =
+            &|key, summary| wants_value(key, summary) || is_quarantined(key);
+        let page = self.store.scan_filtered(range, limit, max_bytes, wants_value);
+        self.overlay_buffer(range, page.map_err(Unreadable::from_error)?)
+    }
+
+    fn overlay_buffer(&self, range: &KeyRange, page: FilteredPage) -> Result<RowPage, Unreadable> {
+        let resume_after = page.resume_after.map(StoreKey::from_bytes);
+        let skipped = page.skipped.into_iter().filter(|(key, _)| self.buffer.get(key).is_none());
+        let skipped = skipped.map(|(key, summary)| (StoreKey::from_bytes(key), summary)).collect();
         let mut rows = BTreeMap::new();
-        for item in stored {
+        for item in page.items {
             let store_key = StoreKey::from_bytes(item.key);
             let object = match item.value {
                 Ok(value) => {
@@ -123,6 +171,9 @@ impl<'a> Rows<'a> {
                 Err(error @ StoreError::Corrupt { .. }) => Err(Damaged(error.to_string())),
                 Err(error) => return Err(Unreadable(error.to_string())),
             };
+            if object.is_err() {
+                self.quarantine.suspects.borrow_mut().push(store_key.clone());
+            }
             rows.insert(store_key, object);
         }
         for (store_key, (key, state)) in self.buffer.range(range) {
@@ -136,7 +187,7 @@ impl<'a> Rows<'a> {
             };
         }
         let rows = rows.into_iter().map(|(store_key, object)| Row { store_key, object }).collect();
-        Ok(RowPage { rows, resume_after })
+        Ok(RowPage { rows, skipped, resume_after })
     }
 
     pub(super) fn sole_object_at(&self, token: Token) -> Option<(ObjectKey, EncodedState)> {
@@ -155,7 +206,7 @@ impl<'a> Rows<'a> {
         )
     }
 
-    /// Returns a leaf's items in token order, skipping damaged objects.
+    /// Returns a leaf's items in token order, skipping the objects that are known to be damaged.
     pub(crate) fn leaf_items(
         &self,
         partitions: PartitionCount,
@@ -174,13 +225,19 @@ impl<'a> Rows<'a> {
     ) -> Result<LeafSums, Unreadable> {
         let (first, last) = leaf.range(partitions, partitions.range_of(partition).0);
         let mut contents = LeafSums::default();
-        for row in self.scan_rows(&StoreKey::range(first, last), usize::MAX)?.rows {
-            let Ok((key, state)) = row.object else {
-                contents.damaged.push(row.store_key);
-                continue;
-            };
+        let range = StoreKey::range(first, last);
+        let page =
+            self.read_filtered(&range, usize::MAX, usize::MAX, &|_, summary| summary.is_none())?;
+        let mut add = |key: &ObjectKey, digest| {
             let sum = contents.sums.entry(key.token()).or_default();
-            *sum = sum.plus(TreeSum::for_object(&key, state.digest()));
+            *sum = sum.plus(TreeSum::for_object(key, digest));
+        };
+        page.summaries().for_each(|(key, summary)| add(&key, summary.digest));
+        for row in page.rows {
+            match row.object {
+                Ok((key, state)) => add(&key, state.digest()),
+                Err(_) => contents.damaged.push(row.store_key),
+            }
         }
         Ok(contents)
     }

@@ -1,30 +1,58 @@
-//! The scrub, which incrementally reads every object in a partition while requests are being served (safety
-//! rule 12, Merkle trees; the traps "Merkle trees drift from the data" and "damaged objects").
+//! The scrub, which incrementally visits every object in a partition while requests are being served (safety
+//! rule 12, Merkle trees; the trap "Merkle trees drift from the data").
 //!
-//! The scrub builds the partition's tree after startup, and verifies checksums. If a tree no longer matches
-//! its objects, the scrub corrects and reports it. Writes behind the scrub's cursor also update the tree
-//! being built; objects ahead of it are read later anyway.
+//! The scrub builds the partition's tree after startup. If a tree no longer matches its objects, the scrub
+//! corrects and reports it. Writes behind the scrub's cursor also update the tree being built; objects ahead of it are
+//! read later anyway. Of a large object it reads only the summary, since the store verifies its files itself.
 //!
 //! The scrub also announces the buckets that it finds. A bucket is normally announced by the node that
 //! accepts its first write, but that node may fail before the announcement spreads.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::StoreKey;
-use super::rows::Row;
+use super::rows::{RowPage, Rows};
 use super::trees::{PartitionTree, Trees};
+use super::{StoreKey, Unreadable};
+use crate::lifecycle::Lifecycles;
 use crate::object::{BucketName, ObjectKey};
 use crate::protocol::effect::{Effect, Effects};
-use crate::protocol::store::NextPage;
-use crate::time::Instant;
+use crate::protocol::store::{KeyRange, ReadPriority, Warmup};
+use crate::time::{Instant, Now};
 use crate::token::Partition;
 
 /// Maximum number of objects read per step.
 const MAX_ROWS_PER_STEP: usize = 256;
-/// The object size assumed until actual sizes are known. Deliberately large, so that the first step reads few
-/// objects.
-const ASSUMED_OBJECT_BYTES: u64 = 64 << 10;
+/// A partition skips a turn that comes within this fraction of the interval after its last scrub.
+const MIN_GAP_DIVISOR: u128 = 16;
+
+/// The rows that the scrub reads next.
+#[derive(Clone, Debug)]
+pub struct ScrubPage {
+    pub(super) partition: Partition,
+    range: KeyRange,
+    max_bytes: usize,
+    lifecycles: Arc<Lifecycles>,
+}
+
+impl ScrubPage {
+    pub(super) fn read(&self, rows: &Rows<'_>) -> Result<RowPage, Unreadable> {
+        // Deleting a strong key of a dropped bucket needs its version.
+        let needs_version =
+            |key: ObjectKey| key.bucket().is_strong() && self.lifecycles.is_dropped(&key);
+        rows.read_filtered(&self.range, MAX_ROWS_PER_STEP, self.max_bytes, &|key, summary| {
+            summary.is_none()
+                || ObjectKey::from_store_key(StoreKey::from_bytes(key.clone()))
+                    .is_none_or(needs_version)
+        })
+    }
+
+    pub(crate) fn warmup(&self, priority: ReadPriority) -> Warmup {
+        let page = self.clone();
+        Rows::warmup(priority, move |rows| page.read(rows))
+    }
+}
 
 /// The scrub in progress, and each partition's last completion time.
 #[derive(Clone, Debug, Default)]
@@ -32,8 +60,6 @@ pub(crate) struct Scrub {
     active: Option<ActiveScrub>,
     /// Whether the active scrub may have passed rows of a bucket that has since been dropped.
     has_missed_drop: bool,
-    /// The mean object size in the last non-empty page.
-    mean_object_bytes: Option<u64>,
     finished_at: BTreeMap<Partition, Instant>,
     /// The buckets announced since startup.
     announced: BTreeSet<BucketName>,
@@ -102,31 +128,41 @@ impl Scrub {
     }
 
     /// Returns the next page to scrub: about `max_bytes`, but at least one object. Continues the active
-    /// scrub, or else picks a partition without a tree, then one with missing counts, then one not scrubbed
-    /// for `interval`.
-    pub(crate) fn next_page(
+    /// scrub, or else picks a partition without a tree, then one with missing counts, then one whose turn has come.
+    pub(super) fn next_page(
         &self,
         trees: &Trees,
-        now: Instant,
+        lifecycles: &Arc<Lifecycles>,
+        now: Now,
         interval: Duration,
         max_bytes: u64,
-    ) -> Option<(Partition, NextPage)> {
+    ) -> Option<ScrubPage> {
         let (partition, cursor) = match &self.active {
             Some(scrub) => (scrub.partition, Some(scrub.cursor.as_bytes())),
             None => (self.next_partition(trees, now, interval)?, None),
         };
         let range = StoreKey::range_after(trees.partitions()?, partition, cursor);
-        let mean_bytes = self.mean_object_bytes.unwrap_or(ASSUMED_OBJECT_BYTES).max(1);
-        let limit = (max_bytes / mean_bytes).clamp(1, MAX_ROWS_PER_STEP as u64) as usize;
-        Some((partition, NextPage { range, extra_ranges: Vec::new(), limit }))
+        let (max_bytes, lifecycles) =
+            (usize::try_from(max_bytes).unwrap_or(usize::MAX), Arc::clone(lifecycles));
+        Some(ScrubPage { partition, range, max_bytes, lifecycles })
     }
 
-    fn next_partition(&self, trees: &Trees, now: Instant, interval: Duration) -> Option<Partition> {
+    fn next_partition(&self, trees: &Trees, now: Now, interval: Duration) -> Option<Partition> {
+        let count = trees.partitions()?;
         let has_no_tree = |partition: &&Partition| !trees.contains(**partition);
-        // A tree saved during a clean shutdown is trusted for one interval.
+        // A tree saved during a clean shutdown is trusted until its next turn.
         let last_scrubbed =
             |partition: &Partition| self.finished_at.get(partition).copied().unwrap_or_default();
-        let is_due = |partition: &&Partition| now >= last_scrubbed(partition).after(interval);
+        // The turns are spread over the interval by the wall clock, so a restart doesn't begin the cycle again.
+        let is_due = |partition: &&Partition| {
+            let period = interval.as_millis().max(1);
+            let turn = period * u128::from(partition.get()) / u128::from(count.get());
+            let since_turn = (u128::from(now.wall.as_millis()) + period - turn) % period;
+            let has_finished = self.finished_at.contains_key(*partition);
+            let gap = if has_finished { period / MIN_GAP_DIVISOR } else { 0 };
+            interval.is_zero()
+                || since_turn + gap < now.instant.since(last_scrubbed(partition)).as_millis()
+        };
         let owned = || trees.owned().iter();
         // Pick the least recently scrubbed partition, so that none starves if a full cycle takes longer than
         // the interval.
@@ -156,14 +192,6 @@ impl Scrub {
     pub(super) fn finish(&mut self, partition: Partition, now: Instant) -> bool {
         self.finished_at.insert(partition, now);
         std::mem::take(&mut self.has_missed_drop)
-    }
-
-    /// Updates the mean object size, which determines the next page's row limit. Returns the total size of
-    /// `rows` in bytes.
-    pub(super) fn record_page(&mut self, rows: &[Row]) -> u64 {
-        let bytes = rows.iter().map(Row::bytes).sum::<u64>();
-        self.mean_object_bytes = bytes.checked_div(rows.len() as u64).or(self.mean_object_bytes);
-        bytes
     }
 
     /// Announces an object's bucket, once per run.

@@ -1,7 +1,7 @@
 //! The Merkle trees of this shard's partitions. They are updated in the same step as the objects (section 4.7
 //! of the paper; safety rule 12).
 //!
-//! A partition's tree is either built by reading all of its objects (see [`super::scrub`]) or loaded from a
+//! A partition's tree is either built from the summaries and the small values of its objects (see [`super::scrub`]) or loaded from a
 //! snapshot saved during a clean shutdown. From then on, each write updates one leaf. If a write can't read
 //! the previous state, the leaf is recomputed from its objects.
 
@@ -20,6 +20,7 @@ use crate::encoded::EncodedState;
 use crate::merkle::{LeafIndex, Tree, TreeSum};
 use crate::object::{BucketName, ObjectDigest, ObjectKey, ObjectState};
 use crate::protocol::status::ScrubStats;
+use crate::protocol::store::RowSummary;
 use crate::protocol::stored::{PartialUsage, StorageUsage};
 use crate::time::WallTime;
 use crate::token::{Partition, PartitionCount};
@@ -148,6 +149,19 @@ impl PartitionTree {
             (Some(oldest), Some(written_at)) => Some(oldest.min(written_at)),
             (oldest, written_at) => oldest.or(written_at),
         };
+    }
+
+    /// Like [`Self::add`], for an object whose value was not read.
+    pub(super) fn add_summarized(
+        &mut self,
+        bucket: Option<usize>,
+        leaf: LeafIndex,
+        key: &ObjectKey,
+        summary: &RowSummary,
+    ) {
+        let counts = ObjectCounts::from_summary(key, &Summary::from_stored(summary));
+        self.update(bucket, leaf, Some(ObjectCounts::default()), counts);
+        self.stats.longest_vector = self.stats.longest_vector.max(summary.vector_len.into());
     }
 
     /// Records that a leaf's sum is no longer known.

@@ -47,25 +47,31 @@ impl WorkKind {
 
 impl Shard {
     pub(super) fn on_read_ahead(&mut self, scan: Scan, env: &mut Env<'_>) {
-        match scan {
-            Scan::Search => self.tasks.collections.on_read_ahead(),
-            Scan::Expiry => self.expirer.on_read_ahead(),
-            Scan::Scrub => self.scrubber.on_read_ahead(),
+        self.shared.read_ahead.complete(scan);
+        // The trees were saved at shutdown, and must not change.
+        if self.shared.phase == Phase::Stopping {
+            return;
         }
-        match scan {
-            // The trees were saved at shutdown, and must not change.
-            _ if self.shared.phase == Phase::Stopping => {}
-            Scan::Search => self.tasks.start_collection(&mut self.shared.context(env)),
-            Scan::Expiry => {
-                if self.expirer.step(self.request_count(), &mut self.shared.context(env)) {
-                    self.shared.budget.request_wake();
-                }
+        let request_count = self.request_count();
+        let cx = &mut self.shared.context(env);
+        let has_more = match scan {
+            Scan::Expiry => self.expirer.step(request_count, cx),
+            Scan::Scrub => self.scrubber.step(cx),
+            Scan::Hints(owner) => self.handoff.deliver_to(owner, cx),
+            Scan::Search => {
+                self.tasks.start_collection(cx);
+                false
             }
-            Scan::Scrub => {
-                if self.scrubber.step(&mut self.shared.context(env)) {
-                    self.shared.budget.request_wake();
-                }
+            Scan::Push(exchange) => {
+                self.tasks.step(exchange, Event::CapacityAvailable, cx);
+                cx.read_ahead.forget(scan);
+                false
             }
+            // These continue with their next timer.
+            Scan::Purge | Scan::Inspection => false,
+        };
+        if has_more {
+            cx.budget.request_wake();
         }
     }
 

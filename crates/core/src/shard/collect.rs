@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::after_sync::AfterSync;
-use super::read_ahead::ReadAhead;
 use super::{ShardConfig, background};
 use crate::identity::NodeId;
 use crate::protocol::collect::{Candidate, CollectRequest, CollectResponse, CollectRound};
@@ -26,7 +25,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 pub(super) struct Collections {
     /// See [`ShardConfig::collect_interval`].
     interval: Duration,
-    read_ahead: ReadAhead,
     /// When each partition may be searched next.
     due: BTreeMap<Partition, Instant>,
     /// No partition is searched before this time.
@@ -39,15 +37,10 @@ impl Collections {
     pub(super) fn new(config: &ShardConfig) -> Self {
         Self {
             interval: config.collect_interval,
-            read_ahead: ReadAhead::new(Scan::Search, config.read_ahead),
             due: BTreeMap::new(),
             not_before: Instant::default(),
             agreements: AfterSync::default(),
         }
-    }
-
-    pub(super) fn on_read_ahead(&mut self) {
-        self.read_ahead.complete();
     }
 
     /// Searches the next due partition and starts a round for its candidates.
@@ -67,8 +60,11 @@ impl Collections {
             return None;
         }
         cx.replica.collector.start_pass(partition, cutoff);
-        let page = cx.replica.collector.marks().next_page(&[partition], cx.replica.limits());
-        self.read_ahead.take(page?, cx.out)?;
+        let warmup =
+            cx.replica.collector.marks().warmup(&[partition], cx.replica.limits(), now.wall)?;
+        if !cx.read_ahead.is_warm(Scan::Search, || warmup, cx.out) {
+            return None;
+        }
         let Candidates { items, bytes, max_version } =
             cx.replica.find_candidates(cx.view.safe_time(partition, now), partition, cx.store);
         cx.budget.spend(now.instant, bytes);

@@ -1,7 +1,6 @@
 //! Frees the bytes of expired plain values and deleted members, and deletes expired strong keys (rule 25, garbage).
 //! Expired collections wait for a collection round.
 
-use super::read_ahead::ReadAhead;
 use super::{ShardConfig, partition_of};
 use crate::feature::Feature;
 use crate::object::ObjectKey;
@@ -16,19 +15,11 @@ pub(super) struct Expirer {
     /// Expiry pauses while more than this many requests are in progress, since deleting strong keys uses
     /// request slots.
     max_requests: usize,
-    read_ahead: ReadAhead,
 }
 
 impl Expirer {
     pub(super) const fn new(config: &ShardConfig) -> Self {
-        Self {
-            max_requests: config.max_requests / 2,
-            read_ahead: ReadAhead::new(Scan::Expiry, config.read_ahead),
-        }
-    }
-
-    pub(super) fn on_read_ahead(&mut self) {
-        self.read_ahead.complete();
+        Self { max_requests: config.max_requests / 2 }
     }
 
     /// Starts a pass over all expired data, unless one is in progress.
@@ -49,13 +40,14 @@ impl Expirer {
     /// Runs one step of the pass. Returns whether there is more to do.
     pub(super) fn step(&mut self, request_count: usize, cx: &mut StepContext<'_>) -> bool {
         let partitions: Vec<Partition> = cx.replica.expiry.marks().active_passes().collect();
-        let Some(page) = cx.replica.expiry.marks().next_page(&partitions, cx.replica.limits())
+        let Some(warmup) =
+            cx.replica.expiry.marks().warmup(&partitions, cx.replica.limits(), cx.now.wall)
         else {
             return false;
         };
         if request_count > self.max_requests
             || !cx.budget.allows(cx.now.instant)
-            || self.read_ahead.take(page, cx.out).is_none()
+            || !cx.read_ahead.is_warm(Scan::Expiry, || warmup, cx.out)
         {
             return false;
         }

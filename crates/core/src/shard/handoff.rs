@@ -7,11 +7,14 @@
 use std::collections::BTreeMap;
 
 use super::partition_of;
+use crate::hints::warm_page;
 use crate::hints::{Hint, HintKey, HintWriter};
 use crate::identity::NodeId;
 use crate::peers::delivery::{Delivery, DeliveryReason};
 use crate::protocol::effect::Effect;
+use crate::protocol::effect::Scan;
 use crate::protocol::observe::Observation;
+use crate::protocol::store::ReadPriority;
 use crate::replica::Waiter;
 use crate::ring::Ring;
 use crate::step::StepContext;
@@ -181,6 +184,10 @@ fn send_partition(
         let limit = HINTS_PER_PAGE
             .min(*remaining)
             .min(usize::try_from(budget_limit).unwrap_or(HINTS_PER_PAGE).max(1));
+        let warmup = || warm_page(ReadPriority::Repair, range, cursor.after.as_ref(), limit);
+        if !cx.is_cached(Scan::Hints(owner), warmup) {
+            return ScanOutcome::AtCapacity;
+        }
         *remaining -= limit;
         // On a read error, the next full scan retries these hints.
         let Ok(page) = cx.hints.stored.page(range, cursor.after.as_ref(), limit, cx.store) else {

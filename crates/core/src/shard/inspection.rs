@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::lifecycle::Conversion;
 use crate::object::BucketName;
-use crate::protocol::effect::Effect;
+use crate::protocol::effect::{Effect, Scan};
 use crate::protocol::store::KeyRange;
 use crate::replica::StoreKey;
 use crate::step::StepContext;
@@ -92,6 +92,10 @@ impl Inspection {
             if may_skip || !cx.view.has_data(ring, partition) {
                 self.remaining.pop();
                 continue;
+            }
+            let warmup = cx.replica.warm_inspection(&self.bucket, &range);
+            if !cx.is_cached(Scan::Inspection, || warmup) {
+                return true;
             }
             let Ok(step) = cx.replica.inspect(&self.bucket, &range, cx.now.wall, cx.store, cx.out)
             else {

@@ -49,12 +49,14 @@ impl Shard {
             self.check_peer_ring(from, ring, env.out);
         }
         if !self.witness.is_open() && !message.is_probe() {
-            return self.refuse_at_gate(from, &message, env);
+            return self.refuse(from, &message, env);
         }
         if self.try_complete_delivery(from, &message, env) {
             return;
         }
         match message {
+            // The silence makes peers avoid this node, as they would if the read had blocked the shard.
+            ShardMessage::Probe { .. } if self.parking.is_disk_stalled(env.now.instant) => {}
             ShardMessage::Probe { request, mark, .. } => {
                 self.prober.serve(
                     from,
@@ -216,7 +218,8 @@ impl Shard {
         expires.map_or(remaining, |at| remaining.no_later_than(at.to_instant(self.config.boot)))
     }
 
-    fn refuse_at_gate(&mut self, from: NodeId, message: &ShardMessage, env: &mut Env<'_>) {
+    /// Refuses a request before it has started.
+    pub(super) fn refuse(&mut self, from: NodeId, message: &ShardMessage, env: &mut Env<'_>) {
         // Record the refused write for deduplication. The sender will have another node mint it, so a
         // duplicate must not be minted here later.
         if let ShardMessage::ForwardPut { request, .. }

@@ -1,12 +1,12 @@
-//! Paces the scrub, which verifies every object and builds the Merkle trees (rule 12), within the background
+//! Paces the scrub, which builds and checks the Merkle trees (rule 12), within the background
 //! budget.
 
 use std::time::Duration;
 
 use super::ShardConfig;
-use super::read_ahead::ReadAhead;
 use crate::protocol::effect::{Effect, Scan};
 use crate::protocol::observe::Observation;
+use crate::protocol::store::ReadPriority;
 use crate::replica::ScrubProgress;
 use crate::step::StepContext;
 
@@ -21,7 +21,8 @@ pub const MAX_SCRUB_BYTES: u64 = 4 << 20;
 pub(super) struct Scrubber {
     interval: Duration,
     max_step_bytes: u64,
-    read_ahead: ReadAhead,
+    /// The size of the page that is being read ahead.
+    page_bytes: u64,
 }
 
 impl Scrubber {
@@ -29,12 +30,8 @@ impl Scrubber {
         Self {
             interval: config.scrub_interval,
             max_step_bytes: config.max_scrub_bytes,
-            read_ahead: ReadAhead::new(Scan::Scrub, config.read_ahead),
+            page_bytes: 0,
         }
-    }
-
-    pub(super) fn on_read_ahead(&mut self) {
-        self.read_ahead.complete();
     }
 
     /// Continues or begins a scrub, if one is due. Returns whether there is more to read.
@@ -45,7 +42,9 @@ impl Scrubber {
         for _ in 1..MAX_SCRUBBED_PARTITIONS {
             let is_small =
                 !cx.replica.scrub.is_active() && cx.budget.spent() - spent < SMALL_PARTITION_BYTES;
-            if !has_more || !is_small || self.read_ahead.is_pending() {
+            // With read-ahead, the call only requests the next page.
+            let may_continue = is_small || cx.read_ahead.is_enabled();
+            if !has_more || !may_continue || cx.read_ahead.is_pending(Scan::Scrub) {
                 break;
             }
             // If the budget is exhausted, this is a no-op and the scrub resumes in the next slice.
@@ -55,21 +54,35 @@ impl Scrubber {
     }
 
     fn scrub_page(&mut self, cx: &mut StepContext<'_>) -> bool {
-        if !cx.budget.allows(cx.now.instant) {
+        // Nothing can be repaired, moved or backed up without a tree, so building one has the rate of a refill.
+        let (now, is_building) = (cx.now.instant, cx.replica.trees.is_any_missing());
+        let is_allowed =
+            if is_building { cx.budget.allows_refill(now) } else { cx.budget.allows(now) };
+        if !is_allowed {
             return false;
         }
-        let max_bytes = cx.budget.available(cx.now.instant).min(self.max_step_bytes);
-        let Some((partition, page)) =
-            cx.replica.scrub.next_page(&cx.replica.trees, cx.now.instant, self.interval, max_bytes)
-        else {
+        if !cx.read_ahead.is_pending(Scan::Scrub) && !cx.read_ahead.is_complete(Scan::Scrub) {
+            let available = if is_building {
+                cx.budget.refill_available(now)
+            } else {
+                cx.budget.available(now)
+            };
+            self.page_bytes = available.min(self.max_step_bytes);
+        }
+        let Some(page) = cx.replica.next_scrub_page(cx.now, self.interval, self.page_bytes) else {
             return false;
         };
-        let Some(page) = self.read_ahead.take(page, cx.out) else {
+        let priority = if is_building { ReadPriority::Repair } else { ReadPriority::Scrub };
+        if !cx.read_ahead.is_warm(Scan::Scrub, || page.warmup(priority), cx.out) {
             return cx.replica.scrub.is_active() || cx.replica.trees.needs_recount();
-        };
-        let result = cx.replica.scrub_page(cx.now, partition, &page, cx.store, cx.out);
+        }
+        let result = cx.replica.scrub_page(cx.now, &page, cx.store, cx.out);
         match result.map(|(progress, bytes)| {
-            cx.budget.spend(cx.now.instant, bytes);
+            if is_building {
+                cx.budget.spend_on_refill(now, bytes);
+            } else {
+                cx.budget.spend(now, bytes);
+            }
             progress
         }) {
             Err(_) => false,

@@ -17,7 +17,7 @@ use crate::random::Random;
 use crate::replica::readable::ReadablePartitions;
 use crate::replica::{ChangeLogs, LogSettings, Replica};
 use crate::ring::view::View;
-use crate::step::{Env, Phase, StepContext};
+use crate::step::{Env, Phase, ReadAhead, StepContext};
 use crate::token::{Partition, ShardSlot};
 
 /// Owns the state that a [`StepContext`] borrows. See that type for field documentation.
@@ -32,6 +32,7 @@ pub(super) struct Shared {
     pub(super) hints: Hints,
     pub(super) deliveries: Deliveries,
     pub(super) budget: BackgroundBudget,
+    pub(super) read_ahead: ReadAhead,
     pub(super) readable: ReadablePartitions,
     pub(super) counts: BackgroundCounts,
     pub(super) undecided: Vec<(ObjectKey, RequestId)>,
@@ -56,6 +57,7 @@ impl Shared {
             hints: Hints::new(random.child("hints"), config.hint_limits),
             deliveries: Deliveries::default(),
             budget: BackgroundBudget::new(config.max_background_rate),
+            read_ahead: ReadAhead::new(config.read_ahead),
             readable: ReadablePartitions::default(),
             counts: BackgroundCounts::default(),
             undecided: Vec::new(),
@@ -80,6 +82,7 @@ impl Shared {
             disk: self.disk,
             slot: self.slot,
             phase: self.phase,
+            read_ahead: &mut self.read_ahead,
             readable: &mut self.readable,
             counts: &mut self.counts,
             undecided: &mut self.undecided,

@@ -15,6 +15,7 @@ use super::transfer::{Transfers, are_old_co_owners};
 use crate::coordinator::read_repair::ReadRepair;
 use crate::feature::Feature;
 use crate::identity::{BootNumber, NodeId};
+use crate::merkle::LeafIndex;
 use crate::object::ObjectKey;
 use crate::peers::{MAX_SCALE, Peers};
 use crate::protocol::effect::{Effect, Effects, Ticket};
@@ -414,6 +415,8 @@ impl Tasks {
             }
             _ => ExchangeResponse::NotReady,
         };
+        // The response is incomplete if it has skipped a damaged object.
+        cx.replica.quarantine_suspects(cx.store, cx.out);
         if response == ExchangeResponse::Same {
             self.schedule.mark_in_sync_by_peer(cx.now.instant, (partition, from));
         }
@@ -485,6 +488,18 @@ impl Tasks {
     /// [`Self::contains`] so that late responses don't each scan all tasks.
     pub(super) fn awaiting(&self, message: RequestId) -> Option<RequestId> {
         self.running.iter().find(|(_, task)| task.awaits(message)).map(|(id, _)| *id)
+    }
+
+    /// The partition and the leaves of the pending request for items that has this id.
+    pub(super) fn requested_leaves(
+        &self,
+        peer: NodeId,
+        request: RequestId,
+    ) -> Option<(Partition, Vec<LeafIndex>)> {
+        let mut exchanges = self.exchanges().filter(|exchange| exchange.peer() == peer);
+        exchanges.find_map(|exchange| {
+            Some((exchange.partition(), exchange.requested_leaves(request)?.to_vec()))
+        })
     }
 
     pub(super) fn notify_all(&mut self, event: &Event, cx: &mut StepContext<'_>) {

@@ -5,6 +5,7 @@ mod collecting;
 mod handoff;
 mod healing;
 mod invariants;
+mod parking;
 mod read_ahead;
 mod rig;
 mod script;

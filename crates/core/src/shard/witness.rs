@@ -315,7 +315,7 @@ impl PeerMarks {
     }
 }
 
-/// The response to a peer's request while the gate is closed, which makes the peer retry or use another node.
+/// The response to a peer's request while the gate is closed or too many wait for the disk, which makes the peer retry or use another node.
 /// `None` means no response, which has the same effect.
 pub(super) fn refusal(message: &ShardMessage) -> Option<ShardMessage> {
     let round = CollectRound::default();

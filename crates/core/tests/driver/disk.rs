@@ -17,6 +17,8 @@ pub(crate) struct Disk {
     pub(crate) damaged: Vec<Bytes>,
     /// Makes every scan return an error.
     pub(crate) fails_scans: bool,
+    /// Whether every read would wait for the disk.
+    pub(crate) is_cold: bool,
     /// Number of hints read by scans.
     pub(crate) hints_read: Cell<usize>,
     /// Number of objects read by scans.
@@ -88,6 +90,13 @@ impl Disk {
 }
 
 impl ReadStore for Disk {
+    fn without_blocking(&self, read: &mut dyn FnMut()) -> bool {
+        if !self.is_cold {
+            read();
+        }
+        !self.is_cold
+    }
+
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.lookups.set(self.lookups.get() + 1);
         let row = self.synced.get(&keyspace).and_then(|rows| rows.get_key_value(key));

@@ -44,12 +44,14 @@ use crate::open_files;
 use crate::owner::{self, ClaimOutcome};
 use crate::pubsub_peers::PubSubPeers;
 use crate::salvage::{Loss, salvage};
+use crate::scrubber::Scrubber;
 use crate::shard::{ShardParts, Shards};
 use crate::shutdown::Shutdown;
 use crate::slow::SlowLog;
 use crate::stats::{ApiCounters, BucketCounters, Counters, WriterCounters};
 use crate::store_writer::{ShardIndex, WriteQueue, Writer};
 use crate::top::HotKeys;
+use crate::warming::ReaderSlots;
 use crate::watchdog::Watchdog;
 
 /// How much of the store's preallocated space is released before each retry of a start on a full disk.
@@ -343,6 +345,8 @@ impl NodeParts {
         // Wait for membership to restore its state. Otherwise a restarted member would briefly report that it
         // isn't a member. Dropping the sender is the signal.
         let _ = restored_rx.recv();
+        let scrubber =
+            Scrubber::spawn(&me, &self.store, &shards, &self.config).map_err(spawn_error)?;
         let top = HotKeys::new(me.shards);
         let backup_pacers = (0..me.shards).map(|_| BackupPacer::default()).collect();
         let handle = NodeHandle::new(Shared {
@@ -364,7 +368,8 @@ impl NodeParts {
             last_backup: LastBackup::load(self.data_dir.identity()),
         });
         let data_dir = self.data_dir;
-        let threads = Threads { membership, shards, writes, writer, saver: saver_thread, data_dir };
+        let threads =
+            Threads { membership, scrubber, shards, writes, writer, saver: saver_thread, data_dir };
         Ok(Node { handle, peer_address, threads: Some(threads) })
     }
 
@@ -388,6 +393,7 @@ impl NodeParts {
             has_left: false.into(),
             failure: Failure::new(),
             watchdog: Watchdog::new(config.shards),
+            reader_slots: ReaderSlots::default(),
             shutdown: Shutdown::new(),
             clients: ClientListener::default(),
             traces: config.traces.clone(),

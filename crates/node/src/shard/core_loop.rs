@@ -1,7 +1,7 @@
 //! A shard's event loop. Each iteration takes all ready inputs, steps the core for each, and then flushes:
 //! one write per peer, and one job for the store writer.
 //!
-//! An iteration never waits. If an effect can't be executed immediately, such as a message to a disconnected
+//! An iteration never waits, not even for the disk. If an effect can't be executed immediately, such as a message to a disconnected
 //! peer, the failure is fed back to the core in the same iteration.
 
 use std::collections::{HashMap, VecDeque};
@@ -11,11 +11,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use stator_core::admission::MIN_LARGE_BYTES;
-use stator_core::protocol::effect::{Effect, Effects, Input, Scan, Ticket, Timer};
+use stator_core::protocol::effect::{Effect, Effects, Input, Ticket, Timer, WarmupId};
 use stator_core::protocol::message::ShardMessage;
 use stator_core::protocol::query::{Query, QueryId, QueryResponse};
-use stator_core::protocol::request::{ClientRequest, RequestError};
-use stator_core::protocol::store::{Batch, NextPage};
+use stator_core::protocol::request::{ClientRequest, ClientRequestId, RequestError};
+use stator_core::protocol::store::{Batch, Warmup};
 use stator_core::shard::Shard;
 use stator_core::time::{Instant, Now};
 use tokio::sync::oneshot;
@@ -36,6 +36,7 @@ use crate::mail::{ShardEvent, ShardReceiver};
 use crate::service::ServiceMonitor;
 use crate::store_writer::Job;
 use crate::trace::ShardTracer;
+use crate::warming::warm;
 use stator_core::identity::NodeId;
 
 /// The number of queued inputs at which reading from peers stops.
@@ -295,12 +296,8 @@ impl CoreLoop {
             let (now, in_progress) = (iteration.now.instant, self.core.request_count());
             let has_more = self.receiver.calls.take(max, now, in_progress, &mut batch);
             for request in batch.drain(..) {
-                let (id, loaded_before) = (request.id, self.core.loaded_bytes());
-                self.step(iteration, Input::Client(request));
-                let loaded = self.core.loaded_bytes().wrapping_sub(loaded_before);
-                if loaded >= MIN_LARGE_BYTES {
-                    self.receiver.calls.record_read(id, loaded);
-                }
+                self.step_request(iteration, request.id, Input::Client(request));
+                self.step_pending(iteration);
             }
             if !has_more
                 || self.setup.me.clock.instant().since(iteration.now.instant) > MAX_ITERATION_TIME
@@ -309,6 +306,29 @@ impl CoreLoop {
             }
         }
         self.requests = batch;
+    }
+
+    #[inline]
+    fn step_request(&mut self, iteration: &mut Iteration, id: ClientRequestId, input: Input) {
+        let loaded_before = self.core.loaded_bytes();
+        self.step_one(iteration, input);
+        let loaded = self.core.loaded_bytes().wrapping_sub(loaded_before);
+        if loaded >= MIN_LARGE_BYTES {
+            self.receiver.calls.record_read(id, loaded);
+        }
+    }
+
+    /// Steps the inputs whose wait for the disk has ended.
+    #[inline(never)]
+    fn step_resumed(&mut self, iteration: &mut Iteration) {
+        while let Some(input) = self.core.take_resumed() {
+            match &input {
+                Input::Resumed(resumed) if let Input::Client(request) = &**resumed => {
+                    self.step_request(iteration, request.id, input);
+                }
+                _ => self.step_one(iteration, input),
+            }
+        }
     }
 
     fn step_timers(&mut self, iteration: &mut Iteration) {
@@ -386,9 +406,13 @@ impl CoreLoop {
                     | Input::Timer(Timer::Tick | Timer::Probe)
                     | Input::Peer { message: ShardMessage::ProbeResponse { .. }, .. }
             );
+        let may_resume = matches!(input, Input::Warmed(_) | Input::Timer(Timer::Parked));
         self.core.step(iteration.now, input, &self.setup.parts.store, &mut iteration.effects);
         for effect in iteration.effects.drain() {
             self.apply(effect);
+        }
+        if may_resume {
+            self.step_resumed(iteration);
         }
         if may_become_ready && self.core.is_ready() {
             self.has_served = true;
@@ -445,7 +469,7 @@ impl CoreLoop {
                 self.batches.push(batch);
                 self.ticket = ticket;
             }
-            Effect::ReadAhead { scan, page } => self.read_ahead(scan, page),
+            Effect::Warm { id, warmup } => self.warm(id, warmup),
             Effect::SetTimer { at, timer } => self.set_timer(at, timer),
             Effect::Suspect(peer) => membership.suspect(peer),
             Effect::RolledBack { witness } => self.on_rollback(witness),
@@ -483,14 +507,13 @@ impl CoreLoop {
         }
     }
 
-    #[cold]
-    fn read_ahead(&self, scan: Scan, page: Box<NextPage>) {
-        let (store, inbox) = (Arc::clone(&self.setup.parts.store), Arc::clone(&self.inbox));
-        let task = tokio::task::spawn_blocking(move || page.read_ahead(&store));
+    #[inline(never)]
+    fn warm(&self, id: WarmupId, warmup: Warmup) {
+        let (me, store) = (Arc::clone(&self.setup.me), Arc::clone(&self.setup.parts.store));
+        let inbox = Arc::clone(&self.inbox);
         tokio::spawn(async move {
-            // Ignore a panic here: the shard will panic in the same way when it reads the page.
-            let _ = task.await;
-            inbox.push(Input::ReadAhead(scan));
+            warm(&me, store, warmup).await;
+            inbox.push(Input::Warmed(id));
         });
     }
 

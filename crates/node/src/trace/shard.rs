@@ -99,6 +99,7 @@ impl ShardTracer {
         }
         self.unassigned_ticket = None;
         self.step = match input {
+            Input::Resumed(input) => return self.on_input(input),
             Input::Client(request) => {
                 let title = coordinator_title(OperationKind::from_operation(&request.operation));
                 StepScope::NewRequest(Origin::Client(request.id), title)

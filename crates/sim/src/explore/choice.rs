@@ -58,6 +58,9 @@ impl fmt::Display for Choice {
                 write!(f, "n{} hedges a read", node + 1)
             }
             Self::Fire(node, Timer::Retry(_)) => write!(f, "n{} tries again", node + 1),
+            Self::Fire(node, Timer::Parked) => {
+                write!(f, "n{} stops waiting for its disk", node + 1)
+            }
             Self::Fire(node, Timer::Tick) => write!(f, "n{} ticks", node + 1),
             Self::Fire(node, Timer::Move) => write!(f, "n{} continues a move", node + 1),
             Self::Fire(node, Timer::Budget) => write!(f, "n{} resumes background work", node + 1),

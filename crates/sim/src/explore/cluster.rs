@@ -1,5 +1,6 @@
 //! The state of a small world and its transitions.
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use stator_core::protocol::effect::Input;
@@ -46,7 +47,7 @@ pub(super) struct Caller {
 pub(super) struct Cluster {
     pub(super) config: Arc<WorldConfig>,
     pub(super) now: Instant,
-    pub(super) hosts: Vec<Arc<Host>>,
+    pub(super) hosts: Vec<Rc<Host>>,
     host_fingerprints: Vec<Fingerprint>,
     /// In-flight frames, sorted by fingerprint.
     pub(super) frames: Vec<Arc<Frame>>,
@@ -64,7 +65,7 @@ impl Cluster {
     /// The initial state: every node is running and connected to the others.
     pub(super) fn new(scenario: &Scenario) -> Self {
         let layout = Layout::minimal(NODES);
-        let hosts: Vec<_> = (0..NODES).map(|index| Arc::new(Host::new(index, &layout))).collect();
+        let hosts: Vec<_> = (0..NODES).map(|index| Rc::new(Host::new(index, &layout))).collect();
         let history = History { keys: layout.histories(), ..History::default() };
         let mut cluster = Self {
             now: NOW,
@@ -130,7 +131,7 @@ impl Cluster {
 
     /// Returns a mutable reference to a node, cloning the node first if other states share it.
     pub(super) fn host_mut(&mut self, index: usize) -> &mut Host {
-        Arc::make_mut(&mut self.hosts[index])
+        Rc::make_mut(&mut self.hosts[index])
     }
 
     /// Returns a mutable reference to the history, cloning it first if other states share it.
@@ -210,7 +211,7 @@ impl Cluster {
     }
 
     fn timers(&self) -> Vec<Choice> {
-        let host_timers = |host: &Arc<Host>| {
+        let host_timers = |host: &Rc<Host>| {
             let index = host.index;
             host.timers.keys().map(move |&timer| Choice::Fire(index, timer)).collect::<Vec<_>>()
         };
@@ -261,7 +262,7 @@ impl Cluster {
         }
         self.drop_stale_responses();
         for (index, host) in hosts.iter().enumerate() {
-            if !Arc::ptr_eq(host, &self.hosts[index]) {
+            if !Rc::ptr_eq(host, &self.hosts[index]) {
                 self.rehash_host(index);
             }
         }

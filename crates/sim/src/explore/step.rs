@@ -95,7 +95,7 @@ impl Cluster {
             | Effect::BucketCreated(..)
             | Effect::Inspected { .. }
             | Effect::Moved(_)
-            | Effect::ReadAhead { .. }
+            | Effect::Warm { .. }
             | Effect::QueryResponse { .. }
             | Effect::Observe(_) => {}
         }

@@ -4,6 +4,7 @@
 
 mod availability;
 mod cancel;
+mod cold_reads;
 mod collections;
 mod conversion;
 mod counters;
@@ -62,7 +63,17 @@ fn run_drill(nodes: usize, partitions: u32, script: impl Fn(&mut Drill)) {
 
 /// Like [`run_drill`], with all nodes starting on `release`.
 fn run_drill_on(release: Release, nodes: usize, partitions: u32, script: impl Fn(&mut Drill)) {
-    let (life, nodes, tuning) = (Life::Elastic, Some(nodes), Some(Tuning::DEFAULT));
+    run_drill_with(Tuning::DEFAULT, release, nodes, partitions, script);
+}
+
+fn run_drill_with(
+    tuning: Tuning,
+    release: Release,
+    nodes: usize,
+    partitions: u32,
+    script: impl Fn(&mut Drill),
+) {
+    let (life, nodes, tuning) = (Life::Elastic, Some(nodes), Some(tuning));
     let world = |seed| {
         World::new(RunConfig { seed, minutes: 0, nodes, tuning, life, trace_mode: TraceMode::Hash })
     };

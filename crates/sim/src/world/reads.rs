@@ -5,7 +5,7 @@
 use stator_core::encoded::EncodedState;
 use stator_core::object::{ObjectDigest, ObjectKey, ObjectState};
 use stator_core::protocol::effect::{Effect, Input};
-use stator_core::protocol::message::{ReadResponse, ShardMessage};
+use stator_core::protocol::message::{ReadKind, ReadResponse, ShardMessage};
 use stator_core::protocol::store::{Keyspace, ReadStore};
 use stator_core::replica::{StoreKey, quarantine_row};
 
@@ -27,7 +27,7 @@ pub(super) enum AllowedRead {
 impl World {
     /// Determines the allowed read response, before the step runs.
     pub(super) fn allowed_read(&self, process: Process, shard: u8, input: &Input) -> AllowedRead {
-        let Input::Peer { message: ShardMessage::Read { key, .. }, .. } = input else {
+        let Input::Peer { message: ShardMessage::Read { key, kind, .. }, .. } = input else {
             return AllowedRead::NotARead;
         };
         let node = process.node;
@@ -52,9 +52,10 @@ impl World {
         if self.is_quarantined(node, key) {
             return AllowedRead::Unknown("served an object before it was healed");
         }
-        // Cached objects and pending writes are not read from the disk, so damage goes unnoticed. The node
-        // may return the correct state or "unknown".
+        // Cached objects and pending writes are not read from the disk, so damage goes unnoticed. The same
+        // holds for a digest from a summary. The node may return the correct state or "unknown".
         let in_memory = self.tuning.cache_bytes > 0
+            || *kind == ReadKind::Digest && self.tuning.large_row_bytes.is_some()
             || self.nodes[node].shards[usize::from(shard)].unsynced_count() > 0;
         if self.is_damaged(node, key) && !in_memory {
             return AllowedRead::Unknown("served a damaged object");

@@ -79,6 +79,21 @@ impl World {
         input: Input,
         from: Option<Process>,
     ) {
+        self.run_step(process, shard, input, from);
+        while self.is_current(process)
+            && let Some(input) = self.nodes[process.node].shards[usize::from(shard)].take_resumed()
+        {
+            let from = self.sender_of_resumed(process, &input);
+            self.run_step(process, shard, input, from);
+        }
+    }
+
+    fn run_step(&mut self, process: Process, shard: u8, stepped: Input, from: Option<Process>) {
+        let input = match &stepped {
+            Input::Resumed(input) => Input::clone(input),
+            input => input.clone(),
+        };
+        self.prepare_page_cache(process, shard, &stepped);
         let call = self.call_for(process, &input, from);
         if let (Input::Client(request), Some(call)) = (&input, call) {
             self.deadlines.insert(call, self.nodes[process.node].world_time(request.deadline.at()));
@@ -90,11 +105,21 @@ impl World {
         self.releases.record_input(self.now, process, shard, &input);
         let node = &mut self.nodes[process.node];
         let now = node.now(self.now);
-        node.shards[usize::from(shard)].step(now, input.clone(), &node.disk, &mut out);
+        let core = &mut node.shards[usize::from(shard)];
+        let parked_count = core.parked_count();
+        core.step(now, stepped, &node.page_cache.over(&node.disk), &mut out);
+        let is_parked = core.parked_count() > parked_count;
         if self.tracer.events().is_multiple_of(INVARIANT_CHECK_INTERVAL) {
             node.shards[usize::from(shard)].check_invariants();
         }
         let effects: Vec<Effect> = out.drain().collect();
+        if is_parked {
+            // The checkers see the input when it is resumed.
+            self.on_parked(process, &input, from);
+            return effects
+                .into_iter()
+                .for_each(|effect| self.execute_effect(process, shard, None, effect));
+        }
         if self.intercept_restore(process.node, &effects) {
             return;
         }
@@ -199,10 +224,7 @@ impl World {
                 let event = Event::step(process, shard, Input::Timer(timer));
                 self.queue.push(due, event);
             }
-            Effect::ReadAhead { scan, .. } => {
-                let latency = self.tuning.read_ahead.unwrap_or_default();
-                self.schedule(latency, Event::step(process, shard, Input::ReadAhead(scan)));
-            }
+            Effect::Warm { id, warmup } => self.start_warmup(process, shard, id, warmup),
             Effect::Suspect(peer) => {
                 let peer = self.layout.index_of(peer);
                 self.suspect(process.node, peer);

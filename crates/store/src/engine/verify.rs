@@ -68,7 +68,7 @@ impl Engine {
                 tables: FileCursor::up_to(tables().map(|table| table.number).max()),
                 search_from: None,
             };
-            return Ok(VerifyStep::default());
+            return Ok(VerifyStep { is_pass_finished: true, ..VerifyStep::default() });
         };
         drop(view);
         let (start, result) = (cursor.tables.offset, table.verify(cursor.tables.offset));
@@ -77,7 +77,7 @@ impl Engine {
         if end >= table.bytes {
             cursor.tables.finish_file();
         }
-        Ok(VerifyStep { bytes: end.saturating_sub(start), damaged: Vec::new() })
+        Ok(VerifyStep { bytes: end.saturating_sub(start), ..VerifyStep::default() })
     }
 
     fn verify_segment(&self, cursor: &mut VerifyCursor, end: u64) -> io::Result<VerifyStep> {
@@ -111,6 +111,6 @@ impl Engine {
             matches!(self.get(Keyspace::Objects, key), Err(StoreError::Corrupt { .. }))
         });
         let damaged = suspects.iter().map(|key| Bytes::copy_from_slice(key)).collect();
-        Ok(VerifyStep { bytes, damaged })
+        Ok(VerifyStep { bytes, damaged, is_pass_finished: false })
     }
 }

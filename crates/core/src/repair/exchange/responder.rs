@@ -7,8 +7,8 @@ use crate::protocol::message::{
     Completeness, ExchangeRequest, ExchangeResponse, MAX_LEAVES_PER_REQUEST,
     MAX_RANGES_PER_REQUEST, MAX_STATES_PER_REQUEST,
 };
-use crate::protocol::store::ReadStore;
-use crate::replica::Replica;
+use crate::protocol::store::{ReadPriority, ReadStore, Warmup};
+use crate::replica::{Replica, Rows, warm_tokens};
 use crate::ring::Ring;
 use crate::token::{Partition, PartitionCount, Token};
 
@@ -32,8 +32,10 @@ pub fn respond(
             let sums = branches.iter().flat_map(|branch| tree.leaves_of(branch));
             ExchangeResponse::Leaves(sums.collect())
         }
-        ExchangeRequest::Items(leaves) => items(ring.partitions, partition, leaves, replica, store)
-            .unwrap_or(ExchangeResponse::NotReady),
+        ExchangeRequest::Items(leaves) => {
+            items(ring.partitions, partition, leaves, &replica.rows(store))
+                .unwrap_or(ExchangeResponse::NotReady)
+        }
         ExchangeRequest::States(tokens) => {
             let max_bytes =
                 usize::try_from(budget_bytes).unwrap_or(usize::MAX).min(MAX_STATES_BYTES);
@@ -48,6 +50,30 @@ pub fn respond(
             let page = is_valid.then(|| replica.rows(store).stream(ranges, max_bytes).ok());
             page.flatten().unwrap_or(ExchangeResponse::NotReady)
         }
+    }
+}
+
+/// The reads of [`respond`], if it makes any.
+pub fn warm_response(
+    partitions: PartitionCount,
+    partition: Partition,
+    request: &ExchangeRequest,
+) -> Option<Warmup> {
+    let priority = ReadPriority::Repair;
+    match request.clone() {
+        ExchangeRequest::Items(leaves) => {
+            Some(Rows::warmup(priority, move |rows| items(partitions, partition, &leaves, rows)))
+        }
+        ExchangeRequest::States(tokens) if tokens.len() <= MAX_STATES_PER_REQUEST => {
+            Some(warm_tokens(priority, tokens, MAX_STATES_BYTES))
+        }
+        ExchangeRequest::Ranges { ranges, page_bytes }
+            if ranges.len() <= MAX_RANGES_PER_REQUEST =>
+        {
+            let max_bytes = u64::from(page_bytes).min(MAX_PAGE_BYTES) as usize;
+            Some(Rows::warmup(priority, move |rows| rows.stream(&ranges, max_bytes)))
+        }
+        _ => None,
     }
 }
 
@@ -80,8 +106,7 @@ fn items(
     partitions: PartitionCount,
     partition: Partition,
     leaves: &[LeafIndex],
-    replica: &Replica,
-    store: &dyn ReadStore,
+    rows: &Rows<'_>,
 ) -> Option<ExchangeResponse> {
     if leaves.len() > MAX_LEAVES_PER_REQUEST {
         return None;
@@ -92,7 +117,7 @@ fn items(
         if items.len() > MAX_ITEMS {
             return None;
         }
-        items.extend(replica.rows(store).leaf_items(partitions, partition, leaf).ok()?);
+        items.extend(rows.leaf_items(partitions, partition, leaf).ok()?);
     }
     Some(ExchangeResponse::Items(items))
 }

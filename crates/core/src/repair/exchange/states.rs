@@ -11,8 +11,10 @@ use crate::merkle::TreeSum;
 use crate::object::ObjectKey;
 use crate::peers::delivery::DeliveryReason;
 use crate::protocol::collect::CollectRound;
+use crate::protocol::effect::Scan;
 use crate::protocol::message::RequestId;
-use crate::replica::{Durability, Waiter};
+use crate::protocol::store::ReadPriority;
+use crate::replica::{Durability, Waiter, warm_tokens};
 use crate::step::StepContext;
 use crate::token::{Partition, Token};
 
@@ -28,6 +30,10 @@ const MAX_UNDECIDED_KEYS: usize = 64;
 /// Leaf comparison pauses while this many tokens are waiting to be pushed.
 const MAX_PUSH_BACKLOG: usize = 4096;
 
+/// The number of tokens to push that are read ahead together, and their maximum size.
+const READ_AHEAD_TOKENS: usize = 32;
+const READ_AHEAD_BYTES: usize = 4 << 20;
+
 /// An exchange's queued and in-flight transfers.
 #[derive(Clone, Debug)]
 pub(super) struct StateTransfer {
@@ -38,6 +44,8 @@ pub(super) struct StateTransfer {
     /// Tokens that were requested.
     pulling: BTreeMap<Token, Pull>,
     to_push: VecDeque<Token>,
+    /// How many of them have been read ahead.
+    warm_tokens: usize,
     /// The last token's objects that didn't fit in the send window. Only keys are kept, because an object may
     /// be deleted and collected while it waits, and sending a stale state would resurrect it (safety rule
     /// 13).
@@ -70,6 +78,7 @@ impl StateTransfer {
             to_pull: BTreeMap::new(),
             pulling: BTreeMap::new(),
             to_push: VecDeque::new(),
+            warm_tokens: 0,
             deferred: VecDeque::new(),
             unsynced: VecDeque::new(),
             unsynced_bytes: 0,
@@ -223,12 +232,26 @@ impl StateTransfer {
     }
 
     /// Takes the next deferred key or queued token, and reads its current states.
-    fn next_to_push(&mut self, cx: &StepContext<'_>) -> Option<Vec<(ObjectKey, EncodedState)>> {
+    fn next_to_push(&mut self, cx: &mut StepContext<'_>) -> Option<Vec<(ObjectKey, EncodedState)>> {
         let deferred = self.deferred.pop_front();
+        if deferred.is_none() {
+            self.warm_tokens = self.read_ahead(cx).checked_sub(1)?;
+        }
         let token = deferred.as_ref().map(ObjectKey::token).or_else(|| self.to_push.pop_front())?;
         let mut states = cx.replica.rows(cx.store).states_at(token);
         states.retain(|(key, _)| deferred.as_ref().is_none_or(|deferred| deferred == key));
         Some(states)
+    }
+
+    /// Returns how many of the tokens to push can be read without the disk.
+    fn read_ahead(&self, cx: &mut StepContext<'_>) -> usize {
+        let tokens = self.to_push.iter().copied().take(READ_AHEAD_TOKENS);
+        let warmup =
+            || warm_tokens(ReadPriority::Repair, tokens.clone().collect(), READ_AHEAD_BYTES);
+        match self.warm_tokens {
+            0 if cx.is_cached(Scan::Push(self.id), warmup) => tokens.len(),
+            count => count,
+        }
     }
 
     fn push_state(

@@ -124,6 +124,12 @@ impl CircularLog {
         Some((self.header(row), &self.bytes[start..start + payload_len]))
     }
 
+    /// The size of a row's state. Doesn't count as a use.
+    #[inline]
+    pub(super) fn state_len(&self, hash: u64, key: &[u8]) -> Option<u32> {
+        Some(self.header(self.find(hash, key)?).len)
+    }
+
     /// Writes a row, reusing the key's previous slot if it fits. Rows larger than an eighth of the capacity
     /// are not cached.
     pub(super) fn insert(

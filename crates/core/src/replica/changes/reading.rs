@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::rows::{Entries, Entry, EntryKind};
 use super::{ChangeLogs, LEASE};
+use crate::object::Key;
 use crate::protocol::changes::{ChangeEntry, ChangesPage, ChangesRequest, Fingerprint};
 use crate::protocol::effect::Effects;
 use crate::protocol::store::{Batch, ReadStore};
@@ -16,6 +17,22 @@ use crate::token::Partition;
 const MAX_PAGE_ENTRIES: usize = 256;
 
 impl ChangeLogs {
+    /// Returns a function that reads the keys in a request's page, for another thread.
+    pub(in crate::replica) fn page_keys(
+        &self,
+        request: &ChangesRequest,
+    ) -> Option<impl Fn(&dyn ReadStore) -> Vec<Key> + use<>> {
+        let (id, after) = (self.logs.get(&request.bucket)?.id, request.after?);
+        Some(move |store: &dyn ReadStore| {
+            let (entries, _) = id.entries(after, MAX_PAGE_ENTRIES, store).unwrap_or_default();
+            let keys = entries.into_iter().filter_map(|(_, entry)| match entry?.kind {
+                EntryKind::Key(key, _) | EntryKind::Touched(key, _) => Some(key),
+                _ => None,
+            });
+            keys.collect()
+        })
+    }
+
     /// Reads the next page of a bucket's log and postpones the log's expiry. Returns `None` if the log is
     /// missing or unreadable.
     pub(in crate::replica) fn read_page(

@@ -99,7 +99,7 @@ impl IndexReader {
         let buffered =
             source.unsynced(range).filter(|(key, _)| is_key_of(key, &self.bucket, lifecycles));
         objects.extend(buffered.map(|(key, _)| key.token().member_range()));
-        let (mut result, mut bytes) = (RowPage { rows: Vec::new(), resume_after: None }, 0);
+        let (mut result, mut bytes) = (RowPage::default(), 0);
         for (first, last) in objects {
             let object = StoreKey::range(first, last);
             if end == Some((first, last)) || result.rows.len() >= max_rows || bytes >= PAGE_BYTES {

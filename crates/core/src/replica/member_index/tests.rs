@@ -61,7 +61,13 @@ impl Leaderboard {
         self.replica.check_invariants();
         let Replica { member_indexes, buffer, limits, now, .. } = &mut self.replica;
         member_indexes
-            .query(&self.head, &query, &Rows::new(buffer, &self.disk), limits, now.instant)
+            .query(
+                &self.head,
+                &query,
+                &Rows::new(buffer, &Default::default(), &self.disk),
+                limits,
+                now.instant,
+            )
             .expect("readable")
     }
 

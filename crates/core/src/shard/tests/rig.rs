@@ -373,7 +373,7 @@ impl Rig {
             Effect::Write { .. } | Effect::SetTimer { .. } => {
                 unreachable!("the driver queues these")
             }
-            Effect::ReadAhead { scan, .. } => self.step(id, Input::ReadAhead(scan)),
+            Effect::Warm { id: warmup, .. } => self.step(id, Input::Warmed(warmup)),
             Effect::QueryResponse { response: query::QueryResponse::OwnCopy(copy), .. } => {
                 self.on_copy(id, &copy.expect("a ring"));
             }

@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::identity::NodeId;
+use crate::protocol::effect::Scan;
 use crate::protocol::effect::Ticket;
 use crate::protocol::store::ReadStore;
 use crate::repair::exchange::{ExchangeOutcome, Pair};
@@ -198,6 +199,10 @@ impl Outbound {
         let mut remaining = MAX_DROPS_PER_STEP;
         while let Some((partition, after)) = self.next_to_drop(cx.view) {
             if remaining < MAX_DROPS_PER_STEP / 2 || !cx.replica.is_synced(partition) {
+                return true;
+            }
+            let warmup = cx.replica.warm_purge(partition, after.as_ref(), remaining);
+            if warmup.is_some_and(|warmup| !cx.is_cached(Scan::Purge, || warmup)) {
                 return true;
             }
             let result = cx.replica.purge(partition, after.as_ref(), remaining, cx.store);

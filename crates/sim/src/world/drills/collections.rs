@@ -10,18 +10,21 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use stator_core::membership::admin::AdminResult;
 use stator_core::object::{Content, ObjectKey};
-use stator_core::protocol::request::{ClientResult, Operation, Outcome, RequestError};
+use stator_core::protocol::members::IndexResponse;
+use stator_core::protocol::request::{
+    ClientResult, ListPage, Operation, Outcome, RequestError, Response,
+};
 use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::ring::view::View;
 use stator_core::time::{Instant, WallTime};
 use stator_core::types::{Document, Tally, Update};
-use stator_db::{Db, Expiry, KeyLock, Mutation, Node, Put, json};
+use stator_db::{Db, Error, Expiry, KeyLock, Mutation, Node, Put, json};
 
 use super::counters::overwrite;
 use super::{Drill, SimulatedNode, add, durable_object, in_field, key, run_drill};
 
-/// Runs before each operation, and gets its number.
-type Hook = for<'a> fn(&'a SimulatedNode, &Operation, usize) -> BoxFuture<'a, ()>;
+/// Runs before each operation, and gets its number. May respond in the node's place.
+type Hook = for<'a> fn(&'a SimulatedNode, &Operation, usize) -> BoxFuture<'a, Option<Response>>;
 
 /// A node that refuses all puts after the first few, or lets another client act between operations.
 struct FailingNode {
@@ -49,8 +52,10 @@ impl Node for FailingNode {
         let number = self.operations.fetch_add(1, Ordering::Relaxed);
         let before = self.hook.map(|hook| hook(&self.node, &operation, number));
         Box::pin(async move {
-            if let Some(before) = before {
-                before.await;
+            if let Some(before) = before
+                && let Some(response) = before.await
+            {
+                return Ok(response);
             }
             self.node.request(operation, timeout).await
         })
@@ -469,13 +474,22 @@ fn members_that_survived_a_delete_keep_their_expiry() {
 /// Before each of the insertion's operations, another client replaces the set's only member.
 #[test]
 fn set_that_is_never_empty_keeps_its_expiry() {
-    fn replace<'a>(node: &'a SimulatedNode, _: &Operation, number: usize) -> BoxFuture<'a, ()> {
+    fn replace<'a>(
+        node: &'a SimulatedNode,
+        operation: &Operation,
+        number: usize,
+    ) -> BoxFuture<'a, Option<Response>> {
+        // Without an index, a count reads page after page.
+        let is_query = matches!(operation, Operation::List(list) if list.members.iter().any(|members| members.query.is_some()));
+        let no_index =
+            ListPage { index_responses: vec![IndexResponse::Unavailable], ..ListPage::default() };
         Box::pin(async move {
             let (db, key) = (Db::new(node, Duration::from_secs(2), 1 << 20), key("default", "key"));
             for (name, is_inserted) in [(number + 1, true), (number, false)] {
                 let update = Update::Members([(name.to_string().into(), is_inserted)].into());
                 db.update(&key, &update, Expiry::Never).await.expect("the update succeeds");
             }
+            is_query.then(|| Response::List(no_index.into()))
         })
     }
     run_drill(3, 1, |drill| {
@@ -490,11 +504,14 @@ fn set_that_is_never_empty_keeps_its_expiry() {
         let insert = async move |node| {
             let node = FailingNode::new(node, usize::MAX, Some(replace));
             let db = Db::new(&node, Duration::from_secs(2), 1 << 20);
-            db.update(&name, &member("late", true), soon).await.map(drop)
+            for is_inserted in [true, false].repeat(6) {
+                db.update(&name, &member("late", is_inserted), soon).await?;
+            }
+            Ok::<_, Error>(())
         };
         assert_eq!(drill.call_node(1, insert), Ok(()));
         drill.wait(70);
-        assert!(drill.get(1, &key).expect("read").contains("late"));
+        assert_ne!(drill.get(1, &key).as_deref(), Ok(""));
     });
 }
 
@@ -504,9 +521,10 @@ fn confirmation_spares_members_of_concurrent_insertion() {
     run_drill(3, 1, |drill| {
         let key = key("default", "key");
         let named = |name: &'static str| Update::Fields([(name.into(), Some(add(1)))].into());
-        assert!(update_until_failure(drill, 0, &key, named("f"), Expiry::Never, 2).is_err());
-        drill.split(&[2], 20);
+        drill.split(&[2], 30);
         drill.wait(15);
+        assert!(update_until_failure(drill, 0, &key, named("f"), Expiry::Never, 2).is_err());
+        drill.wait(1);
         assert!(update_until_failure(drill, 2, &key, member("b", true), Expiry::Never, 1).is_err());
         drill.wait(90);
         drill.update(0, &key, named("g"), Expiry::Never);

@@ -48,10 +48,10 @@ fn skip_all(engine: &Engine) -> FilteredPage {
 fn verify_all(engine: &Engine) -> Result<Vec<Bytes>, StoreError> {
     let (mut cursor, mut damaged) = (VerifyCursor::default(), Vec::new());
     engine.verify(&mut cursor)?;
-    let start = cursor.clone();
     loop {
-        damaged.extend(engine.verify(&mut cursor)?.damaged);
-        if cursor == start {
+        let step = engine.verify(&mut cursor)?;
+        damaged.extend(step.damaged);
+        if step.is_pass_finished {
             return Ok(damaged);
         }
     }

@@ -1,0 +1,157 @@
+//! The reads that a replica's operations will make, for another thread to run first.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::key_index::Order;
+use super::listing::{keys_limit, listed_range, max_entries, read_unindexed, wants_bucket};
+use super::rows::Rows;
+use super::{Replica, StoreKey};
+use crate::object::{BucketName, ObjectDigest, ObjectKey};
+use crate::protocol::changes::ChangesRequest;
+use crate::protocol::keys::KeysRequest;
+use crate::protocol::request::ListRequest;
+use crate::protocol::store::{
+    Keyspace, PAGE_BYTES, ReadPriority, ReadStore, StoreError, Summarized, Warmup,
+};
+use crate::token::{Partition, Token};
+
+/// How much of an object an operation reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need {
+    Digest,
+    Versions,
+    /// The versions, unless the object has this digest.
+    VersionsUnless(ObjectDigest),
+    State,
+}
+
+impl Need {
+    /// Reads that much from the store, which keeps the versions only with the value.
+    pub(crate) fn read(
+        self,
+        key: &StoreKey,
+        store: &dyn ReadStore,
+    ) -> Result<Option<Summarized>, StoreError> {
+        if matches!(self, Self::Digest | Self::VersionsUnless(_)) {
+            match store.get_summarized(key.as_bytes())? {
+                Some(Summarized::Summary(summary))
+                    if self != Self::Digest && self != Self::VersionsUnless(summary.digest) => {}
+                found => return Ok(found),
+            }
+        }
+        Ok(store.get(Keyspace::Objects, key.as_bytes())?.map(Summarized::Value))
+    }
+}
+
+/// The reads of a repair that merges these objects.
+pub fn warm_objects(keys: Vec<StoreKey>) -> Warmup {
+    Warmup::new(ReadPriority::Repair, move |store| {
+        keys.iter().try_for_each(|key| store.get(Keyspace::Objects, key.as_bytes()).map(drop))
+    })
+}
+
+/// Reads the objects with these tokens, up to about `max_bytes`.
+pub fn warm_tokens(priority: ReadPriority, tokens: Vec<Token>, max_bytes: usize) -> Warmup {
+    Rows::warmup(priority, move |rows| {
+        tokens.iter().try_fold(max_bytes, |remaining, token| {
+            let states = rows.states_at(*token);
+            remaining.checked_sub(states.iter().map(|(_, state)| state.as_bytes().len()).sum())
+        })
+    })
+}
+
+impl Replica {
+    /// Whether the buffer or the cache has that much of an object.
+    #[inline]
+    pub(crate) fn has_in_memory(&self, key: &ObjectKey, need: Need) -> bool {
+        self.cache.contains(key.store_key(), need == Need::State)
+            || self.buffer.get(key.store_key().as_bytes()).is_some()
+    }
+
+    /// The reads of [`Self::list`].
+    pub(crate) fn warm_list(&self, request: &ListRequest) -> Option<Warmup> {
+        let (partitions, partition) = (self.trees.partitions()?, request.partition);
+        self.trees.owned().get(&partition)?;
+        let (range, limits) = (listed_range(partitions, request), self.limits);
+        let (range, limit) = match &request.members {
+            Some(members) if let Some(query) = &members.query => {
+                let head = self.object_key(&request.bucket, members.key.clone());
+                (self.member_indexes.unindexed(&head, query)?, limits.index_rows)
+            }
+            Some(_) => (range, limits.page_rows.min(max_entries(request) + 1)),
+            None if self.is_bucket_empty(partition, &request.bucket) => return None,
+            None if self.is_sparse(partition, &request.bucket) => {
+                let Some(index) =
+                    self.key_indexes.reader(&request.bucket, Order::Token, &[partition].into())
+                else {
+                    return self.warm_index_build(
+                        &request.bucket,
+                        Order::Token,
+                        &[partition].into(),
+                    );
+                };
+                let (tokens, max_keys) = (partitions.range_of(partition), max_entries(request));
+                let lifecycles = Arc::clone(&self.lifecycles);
+                return Some(Rows::warmup(ReadPriority::Client, move |rows| {
+                    index.read_rows(tokens, &range, max_keys, limits.page_rows, rows, &lifecycles)
+                }));
+            }
+            None => (range, limits.page_rows),
+        };
+        let bucket = request.bucket.clone();
+        Some(Warmup::new(ReadPriority::Client, move |store| {
+            store.scan_filtered(&range, limit, PAGE_BYTES, &wants_bucket(&bucket))
+        }))
+    }
+
+    /// The reads of [`Self::list_keys`].
+    pub(crate) fn warm_keys(&self, request: &KeysRequest) -> Option<Warmup> {
+        let is_owned = |partition: &Partition| self.trees.owned().contains(partition);
+        let partitions: BTreeSet<_> = request.partitions.iter().copied().filter(is_owned).collect();
+        let Some(index) = self.key_indexes.reader(&request.bucket, Order::Key, &partitions) else {
+            return self.warm_index_build(&request.bucket, Order::Key, &partitions);
+        };
+        let limit = keys_limit(request, partitions.len(), self.trees.partitions()?, &self.limits);
+        let (request, lifecycles) = (request.clone(), Arc::clone(&self.lifecycles));
+        Some(Rows::warmup(ReadPriority::Client, move |rows| {
+            index.read_keys(&request, limit, rows, &lifecycles)
+        }))
+    }
+
+    fn warm_index_build(
+        &self,
+        bucket: &BucketName,
+        order: Order,
+        partitions: &BTreeSet<Partition>,
+    ) -> Option<Warmup> {
+        let (count, max_rows) = (self.trees.partitions()?, self.limits.index_rows);
+        let mut uncovered = self.key_indexes.uncovered(bucket, order, partitions);
+        uncovered.retain(|(partition, _)| !self.is_bucket_empty(*partition, bucket));
+        let bucket = bucket.clone();
+        Some(Rows::warmup(ReadPriority::Client, move |rows| {
+            read_unindexed(rows, &bucket, count, &uncovered, max_rows)
+        }))
+    }
+
+    /// The reads of [`Self::changes_page`]. A reader that keeps up finds the objects in the cache, so they are optional.
+    pub(crate) fn warm_changes(
+        &self,
+        request: &ChangesRequest,
+        with_objects: bool,
+    ) -> Option<Warmup> {
+        let read_keys = self.changes.page_keys(request)?;
+        let (bucket, generation) =
+            (request.bucket.clone(), self.lifecycles.generation(&request.bucket));
+        Some(Warmup::new(ReadPriority::Client, move |store| {
+            read_keys(store).into_iter().filter(|_| with_objects).try_fold(
+                PAGE_BYTES,
+                |remaining, key| {
+                    let key = ObjectKey::new(bucket.clone(), key).in_generation(generation);
+                    let record = store.get(Keyspace::Objects, key.store_key().as_bytes()).ok()?;
+                    remaining.checked_sub(record.map_or(0, |record| record.len()))
+                },
+            )
+        }))
+    }
+}

@@ -1,0 +1,234 @@
+//! Finds out whether an input would wait for the disk, and if so [parks](super::parking) it.
+
+mod preloaded;
+
+use std::time::Duration;
+
+use self::preloaded::Preloaded;
+use super::{Shard, partition_of};
+use crate::hints::{self, HintKey};
+use crate::identity::NodeId;
+use crate::object::{ObjectKey, StoreKey};
+use crate::protocol::collect::CollectRequest;
+use crate::protocol::effect::{Effect, Input};
+use crate::protocol::message::{ExchangeRequest, ExchangeResponse, ReadKind, ShardMessage};
+use crate::protocol::request::{NewValue, Operation, PutRequest, RequestError};
+use crate::protocol::store::{Keyspace, ReadPriority, Warmup};
+use crate::repair::exchange;
+use crate::replica::{Need, warm_objects, warm_tokens};
+use crate::step::{Env, Phase};
+use crate::time::Instant;
+
+/// The size of the parked inputs of all shards.
+const MAX_PARKED_BYTES: usize = 128 << 20;
+/// A peer's exchange is refused once a background page has waited this long, so that no page outlasts the exchange's timeout.
+const MAX_PAGE_WAIT: Duration = Duration::from_secs(2);
+const MAX_WAITING_PAGES: usize = 64;
+
+impl Shard {
+    /// Handles a request or a message now, or once its data is in memory.
+    #[inline]
+    pub(super) fn run_or_park(&mut self, mut input: Input, env: &mut Env<'_>) {
+        if let Input::Client(request) = &mut input
+            && let Some(key) = request.operation.key_mut()
+        {
+            self.shared.view.lifecycles.resolve(key);
+        }
+        let needs_store = |(key, need): (&ObjectKey, Need)| {
+            self.parking.contains(key.store_key()) || !self.shared.replica.has_in_memory(key, need)
+        };
+        if self.config.read_ahead && object_of(&input).map_or_else(|| may_scan(&input), needs_store)
+        {
+            self.check_store(input, env);
+        } else {
+            self.run(input, env);
+        }
+    }
+
+    fn check_store(&mut self, input: Input, env: &mut Env<'_>) {
+        if self.is_refused_anyway(&input, env.now.instant) {
+            return self.run(input, env);
+        }
+        let store = Preloaded::new(env.store);
+        let (key, warmup) = match object_of(&input) {
+            Some((key, need))
+                if self.parking.contains(key.store_key()) || self.is_replica_of(key) =>
+            {
+                let key = key.store_key();
+                let is_cold = self.parking.contains(key) || !store.load_object(key, need);
+                (is_cold.then(|| key.clone()), is_cold.then(|| warm_object(key.clone(), need)))
+            }
+            _ => (None, self.scan_warmup(&input, &store)),
+        };
+        match warmup {
+            Some(warmup) => self.park(input, key, warmup, env),
+            None => self.run(input, &mut Env { now: env.now, store: &store, out: env.out }),
+        }
+    }
+
+    fn is_replica_of(&self, key: &ObjectKey) -> bool {
+        self.shared.view.is_replica(partition_of(&self.shared.view, key))
+    }
+
+    /// Whether the input ends without a read. A known duplicate must not wait, since its record could expire meanwhile.
+    fn is_refused_anyway(&self, input: &Input, now: Instant) -> bool {
+        let is_stopping = self.shared.phase == Phase::Stopping;
+        !self.witness.is_open()
+            || match input {
+                Input::Client(request) => {
+                    request.deadline.is_expired(now)
+                        || is_stopping
+                        || self.request_count() >= self.config.max_requests
+                }
+                Input::Peer {
+                    from,
+                    message:
+                        ShardMessage::ForwardPut { request, .. }
+                        | ShardMessage::ForwardStrong { request, .. },
+                } => self.forwarded.contains(*from, *request),
+                _ => false,
+            }
+    }
+
+    /// The reads to wait for, for an input that names no local object. A client's are skipped if they are in memory.
+    fn scan_warmup(&self, input: &Input, store: &Preloaded<'_>) -> Option<Warmup> {
+        let (replica, view) = (&self.shared.replica, &self.shared.view);
+        let changes = |request| {
+            let is_cached = replica.warm_changes(request, false)?.is_cached(store);
+            replica.warm_changes(request, true).filter(|_| !is_cached)
+        };
+        let warmup = match input {
+            Input::Client(request) => match &request.operation {
+                Operation::List(body) => replica.warm_list(body),
+                Operation::Keys(body) if body.node == view.me => replica.warm_keys(body),
+                Operation::Changes(body) if body.node == view.me => return changes(body),
+                _ => None,
+            },
+            Input::Peer { from, message } => match message {
+                ShardMessage::List { body, .. } => replica.warm_list(body),
+                ShardMessage::Keys { body, .. } => replica.warm_keys(body),
+                ShardMessage::Changes { body, .. } => return changes(body),
+                ShardMessage::Read { key, .. } => Some(hints::warm_page(
+                    ReadPriority::Client,
+                    (key.token(), key.token()),
+                    None,
+                    64,
+                )),
+                ShardMessage::Replicate { key, purpose, .. } => {
+                    let key =
+                        HintKey::new(self.hint_owner(*purpose, partition_of(view, key))?, key);
+                    Some(Warmup::new(ReadPriority::Client, move |store| {
+                        store.get(Keyspace::Hints, key.as_bytes())
+                    }))
+                }
+                _ => return self.repair_warmup(*from, message, store),
+            },
+            _ => None,
+        };
+        warmup.filter(|warmup| !warmup.is_cached(store))
+    }
+
+    fn repair_warmup(
+        &self,
+        from: NodeId,
+        message: &ShardMessage,
+        store: &Preloaded<'_>,
+    ) -> Option<Warmup> {
+        let partitions = self.shared.view.ring.as_ref()?.partitions;
+        match message {
+            ShardMessage::Exchange { partition, body, .. } => {
+                self.shared.replica.trees.merkle(*partition)?;
+                exchange::warm_response(partitions, *partition, body)
+            }
+            ShardMessage::ExchangeResponse {
+                request,
+                response: ExchangeResponse::Items(_),
+                ..
+            } => {
+                let (partition, leaves) = self.tasks.requested_leaves(from, *request)?;
+                exchange::warm_response(partitions, partition, &ExchangeRequest::Items(leaves))
+            }
+            // The receiver of a refill has none of the objects, which its filters know without the disk.
+            ShardMessage::ExchangeResponse { response, .. } if !response.states().is_empty() => {
+                let keys = response.states().iter().map(|(key, _)| key.store_key().clone());
+                Some(warm_objects(keys.collect())).filter(|warmup| !warmup.is_cached(store))
+            }
+            ShardMessage::Collect { body: CollectRequest::Agree(candidates), .. } => {
+                let tokens = candidates.iter().map(|candidate| candidate.token).collect();
+                Some(warm_tokens(ReadPriority::Cleanup, tokens, usize::MAX))
+            }
+            _ => None,
+        }
+    }
+
+    fn park(&mut self, input: Input, key: Option<StoreKey>, warmup: Warmup, env: &mut Env<'_>) {
+        let now = env.now.instant;
+        let is_full = self.parking.bytes() >= MAX_PARKED_BYTES / usize::from(self.config.shards);
+        let is_refused = match &input {
+            // This shard's own exchanges bound their responses.
+            Input::Peer { message, .. } if message.is_response() => false,
+            Input::Peer { .. } if warmup.priority != ReadPriority::Client => {
+                let mut waiting = self.parking.background_reads();
+                waiting.next().is_some_and(|oldest| now.since(oldest) >= MAX_PAGE_WAIT)
+                    || waiting.count() >= MAX_WAITING_PAGES
+            }
+            // Peers leave half of the places to this node's clients.
+            Input::Peer { .. } => {
+                is_full || 2 * self.parking.request_count() >= self.config.max_requests
+            }
+            _ => is_full,
+        };
+        match input {
+            Input::Peer { from, message } if is_refused => self.refuse(from, &message, env),
+            Input::Client(request) if is_refused => {
+                env.out.push(Effect::Reply {
+                    request: request.id,
+                    reply: Err(RequestError::Overloaded),
+                });
+            }
+            input => self.parking.park(now, input, key, warmup, env.out),
+        }
+    }
+}
+
+/// The object that an input names, and how much of it the input usually reads.
+#[inline]
+fn object_of(input: &Input) -> Option<(&ObjectKey, Need)> {
+    let for_put = |put: &PutRequest| match put.value {
+        NewValue::Typed(_) => Need::State,
+        _ if put.key.bucket().is_strong() => Need::State,
+        _ => Need::Versions,
+    };
+    Some(match input {
+        Input::Client(request) => match &request.operation {
+            Operation::Put(put) => (&put.key, for_put(put)),
+            operation => (operation.key()?, Need::State),
+        },
+        Input::Peer { message, .. } => match message {
+            ShardMessage::Read { key, kind: ReadKind::Digest, .. } => (key, Need::Digest),
+            ShardMessage::Read { key, .. } | ShardMessage::Paxos { key, .. } => (key, Need::State),
+            ShardMessage::Replicate { key, state, .. } => {
+                let supersedes = state.manifest().and_then(|manifest| manifest.supersedes);
+                (key, supersedes.map_or(Need::Versions, Need::VersionsUnless))
+            }
+            ShardMessage::ForwardPut { body, .. } => (&body.key, for_put(body)),
+            ShardMessage::ForwardStrong { body, .. } => (&body.key, Need::State),
+            _ => return None,
+        },
+        _ => return None,
+    })
+}
+
+/// Whether an input that names no object may read the store.
+#[inline]
+const fn may_scan(input: &Input) -> bool {
+    match input {
+        Input::Peer { message: ShardMessage::ExchangeResponse { .. }, .. } => true,
+        Input::Peer { message, .. } => !message.is_response(),
+        _ => true,
+    }
+}
+
+fn warm_object(key: StoreKey, need: Need) -> Warmup {
+    Warmup::new(ReadPriority::Client, move |store| need.read(&key, store))
+}

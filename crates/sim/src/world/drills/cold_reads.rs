@@ -1,0 +1,124 @@
+//! A shard never waits for the disk, and reads a large value only if it needs it (safety rule 31).
+
+use std::time::Duration;
+
+use stator_core::object::ObjectKey;
+use stator_core::ring::StagedChange;
+use stator_core::types::Update;
+use stator_db::{Expiry, Mutation};
+
+use super::{Drill, add, key, run_drill_with};
+use crate::release::Release;
+use crate::tuning::Tuning;
+
+/// Every row has a summary, and no scrub is due.
+const COLD: Tuning = Tuning {
+    read_ahead: Some(Duration::from_millis(2)),
+    large_row_bytes: Some(0),
+    cache_bytes: 0,
+    scrub_interval: Duration::from_hours(100_000),
+    ..Tuning::DEFAULT
+};
+
+fn keys(count: usize) -> impl Iterator<Item = ObjectKey> {
+    (0..count).map(|number| key("redis.0", format!("key{number}")))
+}
+
+fn evict(drill: &mut Drill) {
+    drill.wait(1);
+    drill.world.nodes.iter_mut().for_each(|node| node.page_cache.evict_all());
+}
+
+/// Runs a script on cold disks, which must be read, but by no shard.
+#[track_caller]
+fn assert_no_blocking(drill: &mut Drill, script: impl FnOnce(&mut Drill)) {
+    evict(drill);
+    let before = drill.world.history.disk_reads;
+    script(drill);
+    drill.wait(1);
+    let after = drill.world.history.disk_reads;
+    assert!(
+        after.warmed > before.warmed && after.blocking == before.blocking,
+        "{before:?} {after:?}"
+    );
+}
+
+#[test]
+fn requests_do_not_block_shards() {
+    run_drill_with(COLD, Release::Current, 3, 1, |drill| {
+        let [plain, strong, set] =
+            [("redis.0", "plain"), ("strong.a", "strong"), ("redis.0", "set")]
+                .map(|(bucket, name)| key(bucket, name));
+        let insert = |name: &'static str| Update::Members([(name.into(), true)].into());
+        drill.set(0, &plain, "old", Expiry::Never);
+        drill.update(0, &strong, add(1), Expiry::Never);
+        drill.update(0, &set, insert("a"), Expiry::Never);
+        assert_no_blocking(drill, |drill| drill.set(1, &plain, "new", Expiry::Never));
+        assert_no_blocking(drill, |drill| drill.update(1, &strong, add(1), Expiry::Never));
+        assert_no_blocking(drill, |drill| drill.update(1, &set, insert("b"), Expiry::Never));
+        for (key, value) in [(&plain, "new"), (&strong, "2"), (&set, r#"["a","b"]"#)] {
+            assert_no_blocking(drill, |drill| assert_eq!(drill.get(2, key).as_deref(), Ok(value)));
+        }
+        assert_no_blocking(drill, |drill| {
+            drill.write(2, &plain, Mutation::Delete).expect("deleted")
+        });
+    });
+}
+
+#[test]
+fn repairs_and_moves_do_not_block_shards() {
+    run_drill_with(COLD, Release::Current, 3, 1, |drill| {
+        keys(40).for_each(|key| drill.set(0, &key, "old", Expiry::Never));
+        drill.kill(&[2]);
+        drill.wait(15);
+        keys(60).for_each(|key| drill.set(0, &key, "new", Expiry::Never));
+        assert_no_blocking(drill, |drill| {
+            drill.start(&[2]);
+            drill.wait(60);
+        });
+        assert!(keys(60).all(|key| drill.stores(2, &key)));
+        assert_no_blocking(drill, |drill| {
+            drill.start(&[3]);
+            drill.wait(5);
+            drill.commit(0, Some(1), StagedChange::Leave);
+            drill.wait(120);
+        });
+        assert!(keys(60).all(|key| drill.stores(3, &key)));
+    });
+}
+
+#[test]
+fn trees_and_expiry_read_no_other_values() {
+    run_drill_with(COLD, Release::Current, 3, 1, |drill| {
+        keys(50).for_each(|key| drill.set(0, &key, "permanent", Expiry::Never));
+        let [early, late] = ["early", "late"].map(|name| key("redis.0", name));
+        drill.set(0, &early, "session", Expiry::At(drill.in_seconds(30)));
+        drill.set(0, &late, "session", Expiry::At(drill.in_seconds(200)));
+        drill.wait(1);
+        drill.kill(&[1]);
+        drill.start(&[1]);
+        drill.wait(150);
+        assert_eq!([&early, &late].map(|key| drill.stores(1, key)), [false, true]);
+        assert_eq!(drill.world.nodes[1].page_cache.cached_values(), 1);
+        drill.wait(150);
+        assert!(!drill.stores(1, &late));
+    });
+}
+
+/// The damaged value's summary is intact, so the trees agree until something reads it.
+#[test]
+fn damage_that_a_repair_meets_is_healed() {
+    run_drill_with(COLD, Release::Current, 3, 1, |drill| {
+        let key = key("redis.0", "key");
+        drill.kill(&[2]);
+        drill.wait(15);
+        drill.set(0, &key, "value", Expiry::Never);
+        drill.wait(1);
+        assert!(drill.world.nodes[0].disk.corrupt_key(key.store_key().as_bytes()));
+        drill.split(&[1], 60);
+        drill.start(&[2]);
+        drill.wait(180);
+        assert!(!drill.world.is_damaged(0, &key) && drill.stores(2, &key));
+        assert_eq!(drill.get(0, &key).as_deref(), Ok("value"));
+    });
+}
