@@ -18,7 +18,7 @@ mod state;
 mod store_key;
 mod stripped;
 mod strong;
-pub(crate) mod visible;
+mod visible;
 
 pub use amount::Amount;
 pub use codec::FORMAT;

@@ -2,7 +2,7 @@
 
 use stator_core::encoded::EncodedState;
 use stator_core::object::context::SealedContext;
-use stator_core::object::{Amount, ConflictRule, Content, ObjectKey, Value, WriteId};
+use stator_core::object::{Amount, Content, ObjectKey, Value, WriteId};
 use stator_core::protocol::request::{
     GetResponse, NewValue, Operation, Precedence, PutResponse, StrongResponse,
 };
@@ -234,31 +234,11 @@ impl Db<'_> {
         }
         let (document, expiry) =
             (self.parse_document(&value).await?, value.metadata.expires_at.into());
-        let ack = self.replace_document(&key, context, document.clone(), expiry).await?;
-        // The put took several writes, so only a read has a context that covers them all. It may be handed out if it covers
-        // nothing else.
-        let read_back = async {
-            let object = TypedObject::read(self, &key).await.ok()?;
-            let is_only_value = object.reply.state.rule() == ConflictRule::Siblings
-                && !object.has_plain_value()
-                && object.value(MAX_DOCUMENT_BYTES).await.ok()?? == document;
-            object.reply.context.filter(|_| is_only_value)
-        };
-        Ok(PutResponse { context: read_back.await.unwrap_or(ack.context), ..ack })
-    }
-
-    async fn replace_document(
-        &self,
-        key: &ObjectKey,
-        context: Option<SealedContext>,
-        document: Document,
-        expiry: Expiry,
-    ) -> Result<PutResponse, Error> {
         if let Some(context) = &context {
-            typed::check_put_kind(self, key, context, document.kind()).await?;
+            typed::check_put_kind(self, &key, context, document.kind()).await?;
         }
         let Some(container) = document.kind().container().filter(|_| context.is_some()) else {
-            let outcome = self.update(key, &Update::Set(document), expiry).await?;
+            let outcome = self.update(&key, &Update::Set(document), expiry).await?;
             return outcome.ack.ok_or(Error::UnexpectedResponse);
         };
         // Keep the members that the context doesn't cover.
@@ -266,7 +246,7 @@ impl Db<'_> {
         self.prepare_update(&update).await?;
         let delete_reply = self.delete(key.clone(), context).await?;
         let expires_at = self.expires_at(key.bucket(), expiry);
-        let inserted = typed::insert_as_sibling(self, key, container, &update, expires_at).await;
+        let inserted = typed::insert_as_sibling(self, &key, container, &update, expires_at).await;
         let outcome = inserted.map_err(Error::after_write)?;
         Ok(outcome.ack.unwrap_or(delete_reply))
     }

@@ -8,7 +8,7 @@ mod seal;
 
 pub use seal::{ContextKey, SealedContext, Sealer};
 
-use crate::object::ObjectState;
+use crate::object::{ConflictRule, ObjectState};
 use crate::time::Stamp;
 use crate::version::{Dot, VersionVector};
 
@@ -63,7 +63,10 @@ impl Context {
         {
             return Self::from_state(state);
         }
-        self.stamp = self.stamp.max(state.stamp_of(dot));
+        // With siblings, the stamp of a typed context deletes members, and the writer has not seen those that survived.
+        if !self.is_typed || state.rule() == ConflictRule::LastWriteWins {
+            self.stamp = self.stamp.max(state.stamp_of(dot));
+        }
         if let Err(index) = self.dots.binary_search(&dot) {
             self.dots.insert(index, dot);
         }

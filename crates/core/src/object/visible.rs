@@ -114,7 +114,7 @@ fn distinct(stored: &[Sibling]) -> Vec<&Sibling> {
 }
 
 /// Ranks siblings with equal values. The one that expires last ranks highest and is shown to readers.
-pub(crate) fn rank(sibling: &Sibling) -> impl Ord + use<> {
+pub(super) fn rank(sibling: &Sibling) -> impl Ord + use<> {
     let expiry = match &sibling.content {
         Content::Value(value) => value.metadata.expires_at,
         Content::Tombstone => None,
@@ -127,7 +127,7 @@ fn visible_parts(value: &Value) -> impl PartialEq + Hash + use<'_> {
     (&value.metadata.content_type, &value.metadata.user, &value.bytes)
 }
 
-pub(crate) fn has_same_value(sibling: &Sibling, value: &Value) -> bool {
+fn has_same_value(sibling: &Sibling, value: &Value) -> bool {
     matches!(&sibling.content, Content::Value(other) if visible_parts(other) == visible_parts(value))
 }
 

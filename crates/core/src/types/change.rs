@@ -373,7 +373,10 @@ impl Change {
             });
         }
         reader.end()?;
-        if matches!(change.edits[..], [.., Edit::Write(_, Cell::Head(_))]) {
+        if matches!(
+            change.edits[..],
+            [.., Edit::Write(_, Cell::Head(_))] | [Edit::Write(_, Cell::Expiry(_))]
+        ) {
             change.keeps_rank = std::mem::take(&mut change.integer_only);
         }
         Ok(change)

@@ -6,12 +6,11 @@ use bytes::Bytes;
 
 use super::{Document, head_rank};
 use crate::object::context::Context;
-use crate::object::visible::{has_same_value, rank};
 use crate::object::{
     Amount, Cell, ConflictRule, Container, Content, CounterStep, Entry, ObjectState, Sibling,
     Sketch, Writer,
 };
-use crate::time::{Stamp, WallTime};
+use crate::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
 
 /// A row's entries, with the delete state that determines which of them are live.
 pub(super) struct Row<'a> {
@@ -200,9 +199,12 @@ pub(crate) fn counter_base(state: &ObjectState) -> Option<(&Sibling, Amount)> {
     let is_counting = state.entries().iter().any(|entry| matches!(entry.cell, Cell::Count(_)));
     let sole_sibling =
         || state.visible(WallTime::default()).single_value().map(|(sibling, _)| sibling);
-    let values = state.siblings().iter().filter(|sibling| {
-        sibling.content != Content::Tombstone && !is_after_expiry(state, sibling)
-    });
+    let is_after_expiry = |sibling: &Sibling| matches!(newest_expiry(state, None), Some((expiry_stamp, Some(expires_at))) if sibling.stamp > expiry_stamp && sibling.stamp.wall() >= expires_at);
+    let values = state
+        .siblings()
+        .iter()
+        .filter(|sibling| sibling.content != Content::Tombstone && !is_after_expiry(sibling))
+        .filter(|sibling| !has_expired_before_counter(state, sibling));
     let keeps_siblings = state.rule() == ConflictRule::Siblings;
     let sibling = if is_counting && keeps_siblings {
         values.min_by_key(|sibling| (sibling.stamp, sibling.dot))
@@ -212,18 +214,15 @@ pub(crate) fn counter_base(state: &ObjectState) -> Option<(&Sibling, Amount)> {
     Some((sibling, Amount::parse(&sibling.live(WallTime::default())?.bytes)?))
 }
 
-/// Whether the sibling was written after the row's counter had expired.
-fn is_after_expiry(state: &ObjectState, sibling: &Sibling) -> bool {
-    let Some((expiry_stamp, Some(expires_at))) = newest_expiry(state, None) else { return false };
-    sibling.stamp > expiry_stamp && sibling.stamp.wall() >= expires_at
-}
-
-/// The siblings that readers saw as one value before a counter began to add to it.
-fn base_siblings(state: &ObjectState) -> impl Iterator<Item = &Sibling> + Clone {
-    let base = counter_base(state).and_then(|(base, _)| base.live(WallTime::default()));
-    state.siblings().iter().filter(move |sibling| {
-        base.is_some_and(|base| has_same_value(sibling, base)) && !is_after_expiry(state, sibling)
-    })
+/// Whether the sibling had expired before any increment. Its writer and theirs were cut off from each other, and as their
+/// base it would make them expire. A renewal leaves an expiry entry, and the increments may then be later than their base's expiry.
+pub(super) fn has_expired_before_counter(state: &ObjectState, sibling: &Sibling) -> bool {
+    let Content::Value(value) = &sibling.content else { return false };
+    let Some(expires_at) = value.metadata.expires_at else { return false };
+    let counts = state.entries().iter().filter(|entry| matches!(entry.cell, Cell::Count(_)));
+    let oldest = counts.map(|entry| entry.stamp.wall()).min();
+    oldest.is_some_and(|oldest| expires_at.after(2 * MAX_CLOCK_SKEW) < oldest)
+        && newest_expiry(state, None).is_none()
 }
 
 /// The stamp and time of the newest expiry entry that applies to a value of this container type.
@@ -259,14 +258,13 @@ impl Head {
                 ..Self::default()
             };
         }
-        let row = Row::new(state, None);
-        let value = row.value(counter_base(state).map(|(_, number)| number));
+        let (row, base) = (Row::new(state, None), counter_base(state));
+        let value = row.value(base.map(|(_, number)| number));
         let container = value.as_ref().and_then(|value| value.kind().container());
         let expires_at = match (&value, newest_expiry(state, container)) {
             (Some(_), Some((_, at))) => at,
             (Some(Document::Counter(_)), None) => {
-                let last = base_siblings(state).max_by_key(|sibling| rank(sibling));
-                last.and_then(|sibling| sibling.live(WallTime::default())?.metadata.expires_at)
+                base.and_then(|(sibling, _)| sibling.live(WallTime::default())?.metadata.expires_at)
             }
             _ => None,
         };
@@ -302,11 +300,11 @@ impl Head {
         &self,
         state: &'a ObjectState,
     ) -> impl Iterator<Item = &'a Sibling> {
-        let base = matches!(self.value, Some(Document::Counter(_))).then(|| base_siblings(state));
+        let base_value =
+            counter_base(state).filter(|_| matches!(self.value, Some(Document::Counter(_))));
         let is_outranked = self.value.is_some() && state.rule() == ConflictRule::LastWriteWins;
-        let is_base = move |sibling: &Sibling| {
-            base.clone().is_some_and(|mut base| base.any(|base| base.dot == sibling.dot))
-        };
+        let is_base =
+            move |sibling: &Sibling| base_value.is_some_and(|(base, _)| base.dot == sibling.dot);
         state.siblings().iter().filter(move |sibling| !is_outranked && !is_base(sibling))
     }
 

@@ -16,7 +16,7 @@ use stator_core::object::{Amount, Cell, Container, Entry, ObjectKey, ObjectState
 use stator_core::protocol::request::{
     GetResponse, NewValue, Outcome, Precedence, PutResponse, RequestError,
 };
-use stator_core::quorum::{QuorumMode, QuorumOptions};
+use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
 use stator_core::time::{Stamp, WallTime};
 use stator_core::types::{
     Change, Document, Edit, Head, Kind, Seen, TypeError, Update, check_tallies, member_rank,
@@ -184,7 +184,7 @@ impl<'a> Updater<'a> {
             let keeps_rank = change.keeps_rank;
             let resets_expiry = keeps_rank
                 && outcome.before.is_none()
-                && self.refills_with_new_expiry(&object).await;
+                && self.refills_with_new_expiry(&object, container).await;
             if resets_expiry {
                 change.edits.insert(0, Edit::Write(None, Cell::Expiry(self.expires_at)));
             }
@@ -238,7 +238,7 @@ impl<'a> Updater<'a> {
         {
             // The collection is now empty, so reset its expiry: members added later belong to a new object.
             // If this fails, they inherit the old expiry.
-            let _ = expire(self.db, self.key, self.expires_at).await;
+            let _ = self.reset_expiry(&object).await;
         }
         Ok(UpdateOutcome { after: Some(after).filter(|after| !after.is_empty()), ..outcome })
     }
@@ -252,23 +252,43 @@ impl<'a> Updater<'a> {
             .await
     }
 
+    /// Resets the expiry of an emptied collection, unless it was written since `object` was read.
+    async fn reset_expiry(&self, object: &TypedObject<'_>) -> Result<PutResponse, Error> {
+        if !self.db.node.view().all_upgraded {
+            return expire(self.db, self.key, self.expires_at).await;
+        }
+        let edits = vec![Edit::Write(None, Cell::Expiry(self.expires_at))];
+        let change = Change { edits, keeps_rank: true, ..self.head_change(object) };
+        let reply = put(self.db, self.key.clone(), change.clone()).await;
+        self.retry_if_refused(self.key, &change, reply).await
+    }
+
     /// Whether the insertion refills an emptied collection of its own type, and needs another expiry than that has. Without
     /// a time to live, the last removal has already reset it, which saves the check for members.
-    async fn refills_with_new_expiry(&self, object: &TypedObject<'_>) -> bool {
+    async fn refills_with_new_expiry(
+        &self,
+        object: &TypedObject<'_>,
+        container: Container,
+    ) -> bool {
         let bucket_expiry = self.db.expires_at(self.key.bucket(), Expiry::Default);
         let may_need_expiry = !matches!(self.update, Update::Set(_))
             && self.expires_at.or(bucket_expiry).is_some()
             && self.expires_at != object.head.expires_at
-            && object.head.container(self.db.now()) == self.update.kind().container();
-        // A minority may lack members, which would then expire.
-        let n = self.db.node.view().bucket(self.key.bucket()).fixed.n;
-        if !may_need_expiry || 2 * u32::from(object.reply.replicas.primaries) <= u32::from(n) {
+            && object.head.container(self.db.now()) == Some(container)
+            // The members of a new collection, such as a replacement, may still be in flight.
+            && was_confirmed(&object.reply.state, container);
+        if !may_need_expiry {
             return false;
         }
-        let quorum = QuorumOptions { mode: Some(QuorumMode::Strict), ..self.db.quorum };
-        let db = self.db.first_attempt().with_quorum(quorum);
-        TypedObject::new(&db, self.key, object.reply.clone()).is_empty_collection().await
-            == Ok(true)
+        let is_empty = async |quorum| {
+            let db = self.db.first_attempt().with_quorum(quorum);
+            let object = TypedObject::new(&db, self.key, object.reply.clone());
+            object.is_empty_collection().await == Ok(true)
+        };
+        // A sloppy quorum may have left a member on a single owner, and it would then expire.
+        let all =
+            QuorumOptions { r: Some(Level::All), mode: Some(QuorumMode::Strict), ..self.db.quorum };
+        is_empty(self.db.quorum).await && is_empty(all).await
     }
 
     fn check_tallies(&self, change: &Change, since: WallTime) -> Result<(), TypeError> {

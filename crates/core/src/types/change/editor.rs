@@ -8,7 +8,7 @@ use crate::object::{
     Amount, Cell, ConflictRule, Container, Content, Entry, ObjectState, Sibling, Slot, Writer,
 };
 use crate::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
-use crate::types::row::{Row, counter_base};
+use crate::types::row::{Row, counter_base, has_expired_before_counter};
 use crate::types::{DEDUP_RETENTION, Document, Head, Kind, TypeError, Update, head_rank, runs};
 use crate::version::Dot;
 
@@ -83,6 +83,11 @@ impl Editor<'_, '_> {
                 matches!(entry.cell, Cell::Expiry(_))
                     && (entry.since == Stamp::default() || !has_head)
             });
+        } else if !is_last_write_wins {
+            // A renewal would turn such a sibling into the counter's base.
+            let siblings = self.state.siblings().iter();
+            let kept = siblings.filter(|sibling| !has_expired_before_counter(self.state, sibling));
+            self.state.retain_siblings(&kept.map(|sibling| sibling.dot).collect::<Vec<_>>());
         }
         self.state.drop_tombstones();
         Ok(())
@@ -193,6 +198,9 @@ impl Editor<'_, '_> {
             let dot = (self.minter.next_dot)();
             self.add(dot, since, None, Cell::Expiry(self.change.expires_at));
         }
+        if is_base && current.is_none() && self.state.siblings().len() > 1 {
+            self.merge_equal_siblings();
+        }
         let cell = match (cell, current) {
             (Cell::Count(new), current) => {
                 let current = current.or(base_amount.map(Document::Counter));
@@ -240,6 +248,14 @@ impl Editor<'_, '_> {
         };
         self.add(dot, since, slot.clone(), cell);
         Ok(())
+    }
+
+    /// Readers see equal siblings as one number. A new counter adds to one sibling, so the others would appear beside it.
+    fn merge_equal_siblings(&mut self) {
+        let visible = self.state.visible(self.minter.wall);
+        if let Some(dot) = visible.single_value().map(|(sibling, _)| sibling.dot) {
+            self.state.retain_siblings(&[dot]);
+        }
     }
 
     /// Writes the expiry of a collection, if this insertion creates it.

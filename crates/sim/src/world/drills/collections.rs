@@ -18,7 +18,7 @@ use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::ring::view::View;
 use stator_core::time::{Instant, WallTime};
 use stator_core::types::{Document, Tally, Update};
-use stator_db::{Db, Error, Expiry, KeyLock, Mutation, Node, Put, json};
+use stator_db::{Db, Error, Expiry, KeyLock, Mutation, Node, Preconditions, Put, json};
 
 use super::counters::overwrite;
 use super::{Drill, SimulatedNode, add, durable_object, in_field, key, run_drill};
@@ -489,7 +489,7 @@ fn set_that_is_never_empty_keeps_its_expiry() {
                 let update = Update::Members([(name.to_string().into(), is_inserted)].into());
                 db.update(&key, &update, Expiry::Never).await.expect("the update succeeds");
             }
-            is_query.then(|| Response::List(no_index.into()))
+            is_query.then(|| Response::List(no_index))
         })
     }
     run_drill(3, 1, |drill| {
@@ -533,21 +533,92 @@ fn confirmation_spares_members_of_concurrent_insertion() {
 }
 
 #[test]
-fn context_of_typed_put_covers_it() {
+fn context_of_delete_spares_the_members_that_survived_it() {
     run_drill(3, 1, |drill| {
-        let (key, mut context) = (key("default", "key"), None);
-        let set = |name: &'static str| Document::Set([name.into()].into());
-        for (document, text) in
-            [(set("a"), r#"["a"]"#), (set("b"), r#"["b"]"#), (Document::Counter(7.into()), "7")]
-        {
-            let put =
-                Put::new(key.clone(), context, json::to_value(&document, None), Expiry::Never);
-            context = Some(
-                drill.call(0, async |db| db.put(put).await).expect("the put succeeds").context,
-            );
-            assert_eq!(drill.get(1, &key).as_deref(), Ok(text));
+        let key = key("default", "key");
+        drill.update(0, &key, member("seen", true), Expiry::Never);
+        let name = key.clone();
+        let mut context = drill.call(0, async move |db| db.get(&name).await).expect("read").context;
+        drill.update(0, &key, member("unseen", true), Expiry::Never);
+        for _ in 0..2 {
+            let name = key.clone();
+            let response = drill.call(0, async move |db| db.delete(name, context).await);
+            context = Some(response.expect("the delete succeeds").context);
+            assert_eq!(drill.get(1, &key).as_deref(), Ok(r#"["unseen"]"#));
         }
-        assert!(overwrite(drill, 0, &key, context, false));
+    });
+}
+
+/// A replacement has written its head, but no member yet. That set is not an emptied one.
+#[test]
+fn insertion_sets_no_expiry_on_set_that_is_being_replaced() {
+    for bucket in ["default", "redis.0"] {
+        run_drill(3, 1, |drill| {
+            let key = key(bucket, "key");
+            drill.update(0, &key, member("old", true), Expiry::Never);
+            let replace = Update::Set(Document::Set(["new".into()].into()));
+            assert!(update_until_failure(drill, 0, &key, replace, Expiry::Never, 1).is_err());
+            drill.update(1, &key, member("x", true), Expiry::At(drill.in_seconds(5)));
+            drill.wait(10);
+            assert_eq!(drill.get(2, &key).as_deref(), Ok(r#"["x"]"#));
+        });
+    }
+}
+
+/// Just before the last removal resets the expiry, another client refills the set and renews it.
+#[test]
+fn last_removal_undoes_no_concurrent_renewal() {
+    fn refill<'a>(
+        node: &'a SimulatedNode,
+        operation: &Operation,
+        _: usize,
+    ) -> BoxFuture<'a, Option<Response>> {
+        let is_reset = matches!(operation, Operation::Put(put) if put.key.member().is_none());
+        Box::pin(async move {
+            let (db, key) = (Db::new(node, Duration::from_secs(2), 1 << 20), key("default", "key"));
+            if is_reset {
+                db.update(&key, &member("b", true), Expiry::Never).await.expect("inserted");
+                let renewal = Mutation::Renew(Some(db.now().after(Duration::from_secs(5))));
+                db.write(key, renewal, Preconditions::default()).await.expect("renewed");
+            }
+            None
+        })
+    }
+    run_drill(3, 1, |drill| {
+        let key = key("default", "key");
+        drill.update(0, &key, member("a", true), Expiry::At(drill.in_seconds(600)));
+        let name = key.clone();
+        let remove = async move |node| {
+            let node = FailingNode::new(node, usize::MAX, Some(refill));
+            let db = Db::new(&node, Duration::from_secs(2), 1 << 20);
+            db.update(&name, &member("a", false), Expiry::Never).await.map(drop)
+        };
+        assert_eq!(drill.call_node(1, remove), Ok(()));
+        assert_eq!(drill.get(1, &key).as_deref(), Ok(r#"["b"]"#));
+        drill.wait(10);
         assert_eq!(drill.get(1, &key).as_deref(), Ok(""));
+    });
+}
+
+#[test]
+fn majority_sets_no_expiry_on_member_of_other_side() {
+    run_drill(3, 1, |drill| {
+        let key = key("default", "key");
+        for is_inserted in [true, false] {
+            drill.update(0, &key, member("a", is_inserted), Expiry::Never);
+        }
+        drill.wait(1);
+        drill.split(&[2], 30);
+        drill.wait(15);
+        let name = key.clone();
+        let insert = async move |db: Db<'_>| {
+            let one = Some(Level::One);
+            let db = db.with_quorum(QuorumOptions { r: one, w: one, ..QuorumOptions::default() });
+            db.update(&name, &member("keep", true), Expiry::Never).await.map(drop)
+        };
+        drill.call(2, insert).expect("the update succeeds");
+        drill.update(0, &key, member("x", true), Expiry::At(drill.in_seconds(5)));
+        drill.wait(120);
+        assert_eq!(drill.get(1, &key).as_deref(), Ok(r#"["keep","x"]"#));
     });
 }
