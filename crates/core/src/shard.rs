@@ -8,9 +8,9 @@
 //! state (`shared`) for the duration of a step.
 //!
 //! ```text
-//! routing   cold, requests, postpone, messages, serve, changes, copying, status, control, background
+//! routing   cold, requests, postpone, messages, serve, changes, status, control, background
 //! parts     strong, tasks (with collect and transfer), handoff, scrub, expiry, inspection, rounds, witness,
-//!           probing, parking
+//!           probing, parking, copying
 //! ```
 
 mod after_sync;

@@ -38,6 +38,7 @@ pub mod open_files;
 mod owner;
 mod pubsub;
 mod pubsub_peers;
+mod reader_slots;
 mod request_tag;
 mod restore;
 mod salvage;

@@ -41,14 +41,14 @@ pub(crate) struct Watchdog {
     pub(crate) writer: Arc<Pulse>,
     pub(crate) shards: Box<[Pulse]>,
     /// One for each concurrent read of a client.
-    pub(crate) readers: [Pulse; MAX_READERS],
+    pub(crate) readers: Vec<Pulse>,
     is_stalled: AtomicBool,
 }
 
 impl Watchdog {
     pub(crate) fn new(shards: u8) -> Self {
         let shards = (0..shards).map(|_| Pulse::default()).collect();
-        let readers = std::array::from_fn(|_| Pulse::default());
+        let readers = (0..MAX_READERS).map(|_| Pulse::default()).collect();
         Self { writer: Arc::default(), shards, readers, is_stalled: AtomicBool::new(false) }
     }
 

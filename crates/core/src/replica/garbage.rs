@@ -189,6 +189,10 @@ impl Replica {
                     .is_some_and(|(key, ..)| self.rows(store).is_synced(&key))
         };
         let mut matches: Vec<bool> = candidates.iter().map(is_match).collect();
+        self.quarantine_suspects(store, out);
+        if self.quarantine.count(partition) > 0 {
+            return None;
+        }
         let mut pinned = BTreeMap::new();
         for ((index, candidate), is_same) in (0..).zip(candidates).zip(&mut matches) {
             if let Some(actor) = self.actors.pinned(&partition, candidate.token) {

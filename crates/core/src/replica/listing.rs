@@ -334,10 +334,10 @@ impl Replica {
                 match row.object {
                     // The object is indexed when it is healed.
                     Err(damaged) => {
-                        self.quarantine_unnamed(&row.store_key, partition, &damaged, out)
+                        self.quarantine_unnamed(&row.store_key, partition, &damaged, out);
                     }
                     Ok(object) if is_key_of(&object.0, bucket, &self.lifecycles) => {
-                        objects.push(object)
+                        objects.push(object);
                     }
                     Ok(_) => {}
                 }

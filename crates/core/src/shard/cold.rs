@@ -162,6 +162,9 @@ impl Shard {
     }
 
     fn park(&mut self, input: Input, key: Option<StoreKey>, warmup: Warmup, env: &mut Env<'_>) {
+        if let Input::Peer { from, message } = &input {
+            self.check_peer_ring(*from, message, env.out);
+        }
         let now = env.now.instant;
         let is_full = self.parking.bytes() >= MAX_PARKED_BYTES / usize::from(self.config.shards);
         let is_refused = match &input {

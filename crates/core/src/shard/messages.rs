@@ -12,7 +12,7 @@ use crate::protocol::collect::{CollectResponse, CollectRound};
 use crate::protocol::effect::{Effect, Effects};
 use crate::protocol::message::{AckStage, RequestId, ShardMessage};
 use crate::protocol::probe::{ProbeResponse, ProcessTime};
-use crate::ring::RingVersion;
+
 use crate::shard::serve::IncomingWrite;
 use crate::shard::strong::{IncomingPaxos, Origin, Requester};
 use crate::shard::{Shard, partition_of, witness};
@@ -45,9 +45,7 @@ impl Shard {
         {
             self.witness.observe(from, mark);
         }
-        if let Some(ring) = message.sender_ring() {
-            self.check_peer_ring(from, ring, env.out);
-        }
+        self.check_peer_ring(from, &message, env.out);
         if !self.witness.is_open() && !message.is_probe() {
             return self.refuse(from, &message, env);
         }
@@ -234,10 +232,10 @@ impl Shard {
     }
 
     /// Fetches a peer's ring if it is newer than this node's (safety rule 16).
-    fn check_peer_ring(&self, from: NodeId, theirs: RingVersion, out: &mut Effects) {
+    pub(super) fn check_peer_ring(&self, from: NodeId, message: &ShardMessage, out: &mut Effects) {
         let ours = self.shared.view.ring_version();
-        if theirs > ours {
-            out.push(Effect::NewerRing { peer: from, version: theirs });
+        if let Some(version) = message.sender_ring().filter(|theirs| *theirs > ours) {
+            out.push(Effect::NewerRing { peer: from, version });
         }
     }
 

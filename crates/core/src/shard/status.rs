@@ -28,7 +28,12 @@ impl Shard {
             Query::Status => QueryResponse::Status(Box::new(self.status())),
             Query::OwnCopy(key) => QueryResponse::OwnCopy(self.own_copy(&key, env).map(Box::new)),
             Query::Stored { excluded } => QueryResponse::Stored(self.usage(&excluded)),
-            Query::Copy(request) => QueryResponse::Copy(Box::new(self.serve_copy(&request, env))),
+            Query::Copy(request) => QueryResponse::Copy(Box::new(super::copying::serve_copy(
+                &mut self.shared,
+                self.witness.is_open(),
+                &request,
+                env,
+            ))),
             Query::RaiseRounds(to) => {
                 let partitions: Vec<Partition> =
                     self.shared.slot.partitions(&self.shared.view).collect();

@@ -43,6 +43,7 @@ use crate::membership::{self, ReadinessGate};
 use crate::open_files;
 use crate::owner::{self, ClaimOutcome};
 use crate::pubsub_peers::PubSubPeers;
+use crate::reader_slots::ReaderSlots;
 use crate::salvage::{Loss, salvage};
 use crate::scrubber::Scrubber;
 use crate::shard::{ShardParts, Shards};
@@ -51,7 +52,6 @@ use crate::slow::SlowLog;
 use crate::stats::{ApiCounters, BucketCounters, Counters, WriterCounters};
 use crate::store_writer::{ShardIndex, WriteQueue, Writer};
 use crate::top::HotKeys;
-use crate::warming::ReaderSlots;
 use crate::watchdog::Watchdog;
 
 /// How much of the store's preallocated space is released before each retry of a start on a full disk.

@@ -42,6 +42,24 @@ impl Account {
 }
 
 impl World {
+    /// Follows the changes of a shard's allowance, which any step can make.
+    pub(super) fn check_allowance(&mut self, process: Process, shard: u8, effects: &[Effect]) {
+        for effect in effects {
+            let Effect::Observe(observation) = effect else { continue };
+            let is_cut = match observation {
+                Observation::BudgetCut { allowance } => {
+                    if *allowance < BytesPerSecond::FLOOR {
+                        self.report_violation(process.node, "cut its budget below the floor");
+                    }
+                    true
+                }
+                Observation::BudgetRestored => false,
+                _ => continue,
+            };
+            self.budgets.entry((process, shard)).or_default().is_cut = is_cut;
+        }
+    }
+
     pub(super) fn check_budget(
         &mut self,
         process: Process,
@@ -49,6 +67,7 @@ impl World {
         input: &Input,
         effects: &[Effect],
     ) {
+        self.check_allowance(process, shard, effects);
         let (now, ceiling) = (self.now, self.tuning.background);
         let account = self.budgets.entry((process, shard)).or_default();
         let mut violation = None;
@@ -57,18 +76,6 @@ impl World {
             Input::Client(_) | Input::Peer { message: ShardMessage::ForwardPut { .. }, .. }
         ) {
             account.last_request = now;
-        }
-        for effect in effects {
-            match effect {
-                Effect::Observe(Observation::BudgetCut { allowance }) => {
-                    account.is_cut = true;
-                    if *allowance < BytesPerSecond::FLOOR {
-                        violation = Some("cut its budget below the floor");
-                    }
-                }
-                Effect::Observe(Observation::BudgetRestored) => account.is_cut = false,
-                _ => {}
-            }
         }
         // Check only at the end of the run, because a paused process can't restore its budget.
         if self.in_final_reads

@@ -323,7 +323,10 @@ impl World {
             let call =
                 self.start_call(0, PlannedCall { key, node, action: Action::Get, quorum, timeout });
             self.history.final_reads.push(call);
-            self.run_until(self.now.after(Duration::from_millis(5) + 4 * self.network.zone_delay));
+            // Reads must not pile up, since a shard may admit only four. Each can wait for the disk three times.
+            let disk_time = 6 * self.tuning.read_ahead.unwrap_or_default();
+            let network_time = Duration::from_millis(5) + 4 * self.network.zone_delay;
+            self.run_until(self.now.after(network_time + disk_time));
         }
     }
 }

@@ -52,7 +52,7 @@ impl World {
             }
             Input::Resumed(_) => {}
             _ if cache.rng.as_mut().is_some_and(|rng| rng.roll(self.tuning.eviction)) => {
-                cache.evict_all()
+                cache.evict_all();
             }
             _ => {}
         }

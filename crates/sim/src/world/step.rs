@@ -116,6 +116,7 @@ impl World {
         if is_parked {
             // The checkers see the input when it is resumed.
             self.on_parked(process, &input, from);
+            self.check_allowance(process, shard, &effects);
             return effects
                 .into_iter()
                 .for_each(|effect| self.execute_effect(process, shard, None, effect));

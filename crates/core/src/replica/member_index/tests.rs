@@ -6,6 +6,7 @@ use super::*;
 use crate::object::context::Context;
 use crate::protocol::effect::Effects;
 use crate::protocol::request::NewValue;
+use crate::replica::quarantine::Quarantine;
 use crate::replica::{Replica, ReplicaLimits};
 use crate::time::WallTime;
 use crate::types::{Change, Document, Edit, Update};
@@ -64,7 +65,7 @@ impl Leaderboard {
             .query(
                 &self.head,
                 &query,
-                &Rows::new(buffer, &Default::default(), &self.disk),
+                &Rows::new(buffer, &Quarantine::default(), &self.disk),
                 limits,
                 now.instant,
             )

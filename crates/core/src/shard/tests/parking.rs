@@ -107,7 +107,9 @@ fn put_that_expires_while_parked_never_runs() {
         inputs.extend(timer_fires.then_some(Input::Timer(Timer::Parked)));
         let first = step_all(&mut node, inputs.pop().expect("there is an input"));
         assert_eq!(refusal(&first), Some(RequestError::Expired));
-        inputs.into_iter().for_each(|input| drop(step_all(&mut node, input)));
+        for input in inputs {
+            step_all(&mut node, input);
+        }
         assert_eq!((node.driver.shard.unsynced_count(), node.driver.shard.request_count()), (0, 0));
     }
 }

@@ -60,7 +60,7 @@ fn requests_do_not_block_shards() {
             assert_no_blocking(drill, |drill| assert_eq!(drill.get(2, key).as_deref(), Ok(value)));
         }
         assert_no_blocking(drill, |drill| {
-            drill.write(2, &plain, Mutation::Delete).expect("deleted")
+            drill.write(2, &plain, Mutation::Delete).expect("deleted");
         });
     });
 }
