@@ -4,6 +4,8 @@
 //! A quarantined object is not served (rule 19, lost data). A write sees only the data written since the
 //! quarantine, or an absent object if there is none.
 
+use bytes::Bytes;
+
 use super::cache::{CachedVersions, ObjectCache, Summary};
 use super::quarantine::Damaged;
 use super::{Replica, StoreKey, Unreadable, Write, decode_record};
@@ -87,7 +89,18 @@ impl Replica {
         if let Some((state, digest)) = self.cache.state(store_key) {
             return Ok(Some((state, Some(digest))));
         }
-        match self.read_from_store(store_key, store) {
+        self.load_record(key, store.get(Keyspace::Objects, store_key.as_bytes()), out)
+    }
+
+    /// Decodes and caches the record that the store has returned, or quarantines its object.
+    fn load_record(
+        &mut self,
+        key: &ObjectKey,
+        record: Result<Option<Bytes>, StoreError>,
+        out: &mut Effects,
+    ) -> Result<Option<(EncodedState, Option<ObjectDigest>)>, Unreadable> {
+        let store_key = key.store_key();
+        match self.decode_stored(store_key, record) {
             Ok(state) => Ok(state.map(|state| {
                 self.cache.loaded_bytes =
                     self.cache.loaded_bytes.wrapping_add(state.as_bytes().len());
@@ -125,16 +138,20 @@ impl Replica {
         out: &mut Effects,
     ) -> Result<Option<ObjectDigest>, Unreadable> {
         let store_key = key.store_key();
-        if !self.quarantine.contains(store_key)
-            && self.buffer.get(store_key.as_bytes()).is_none()
-            && let Some(digest) = self
-                .cache
-                .digest(store_key)
-                .or_else(|| Some(stored_summary(store_key, store)?.digest))
-        {
+        if self.quarantine.contains(store_key) || self.buffer.get(store_key.as_bytes()).is_some() {
+            return Ok(self.read_with_digest(key, store, out)?.map(|(digest, _)| digest));
+        }
+        if let Some(digest) = self.cache.digest(store_key) {
             return Ok(Some(digest));
         }
-        Ok(self.read_with_digest(key, store, out)?.map(|(digest, _)| digest))
+        let record = match store.get_summarized(store_key.as_bytes()) {
+            Ok(Some(Summarized::Summary(summary))) => return Ok(Some(summary.digest)),
+            Ok(Some(Summarized::Value(record))) => Ok(Some(record)),
+            Ok(None) => Ok(None),
+            Err(error) => Err(error),
+        };
+        let entry = self.load_record(key, record, out)?;
+        Ok(entry.map(|(state, digest)| digest.unwrap_or_else(|| state.digest())))
     }
 
     /// Reads a state from the store, ignoring unsynced writes.
@@ -143,10 +160,16 @@ impl Replica {
         store_key: &StoreKey,
         store: &dyn ReadStore,
     ) -> Result<Option<EncodedState>, LoadError> {
+        self.decode_stored(store_key, store.get(Keyspace::Objects, store_key.as_bytes()))
+    }
+
+    fn decode_stored(
+        &mut self,
+        store_key: &StoreKey,
+        record: Result<Option<Bytes>, StoreError>,
+    ) -> Result<Option<EncodedState>, LoadError> {
         self.cache.record_miss();
-        let Some(record) = store.get(Keyspace::Objects, store_key.as_bytes())? else {
-            return Ok(None);
-        };
+        let Some(record) = record? else { return Ok(None) };
         let damaged = |error: DecodeError| LoadError::Damaged(Damaged(error.to_string()));
         let (_, state) = decode_record(store_key, &record).map_err(damaged)?;
         Ok(Some(state))
