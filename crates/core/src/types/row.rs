@@ -340,3 +340,57 @@ impl Head {
         state.with_siblings(siblings)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::identity::ActorId;
+    use crate::object::{Metadata, Value};
+    use crate::types::{Change, Edit, Minter, Seen, Update};
+    use crate::version::Dot;
+
+    const RULE: ConflictRule = ConflictRule::Siblings;
+
+    fn apply(state: &mut ObjectState, millis: u64, change: &Change) {
+        let (wall, mut counter) = (WallTime::from_millis(millis), millis);
+        let mut next_dot = || {
+            counter += 1;
+            Dot { actor: ActorId::new(1), counter }
+        };
+        state.begin_typed_write(RULE, next_dot());
+        let minter = Minter { next_dot: &mut next_dot, stamp: Stamp::at(wall), wall };
+        change.apply(state, minter).expect("the change fits the type");
+    }
+
+    /// A counter of 2 from this time, merged with a concurrent put of 5 that expires at 10 s.
+    fn merged_with_number(counted_at: u64) -> ObjectState {
+        let mut increment = Change { seen: Some(Seen::default()), ..Change::default() };
+        increment.push(None, &Update::add(2.into()));
+        let mut counter = ObjectState::default();
+        apply(&mut counter, counted_at, &increment);
+
+        let metadata =
+            Metadata { expires_at: Some(WallTime::from_millis(10_000)), ..Metadata::default() };
+        let content = Content::Value(Value { bytes: "5".into(), metadata });
+        let dot = Dot { actor: ActorId::new(2), counter: 1 };
+        let (stamp, mut number) = (Stamp::at(WallTime::from_millis(1_000)), ObjectState::default());
+        number.write(RULE, &Context::default(), Sibling { dot, stamp, content });
+        counter.merge(number)
+    }
+
+    #[test]
+    fn number_is_no_base_of_increments_after_its_expiry() {
+        let total = |number: i64| Some(Document::Counter(number.into()));
+        let head = Head::from_state(&merged_with_number(9_000));
+        assert_eq!((head.value, head.expires_at), (total(7), Some(WallTime::from_millis(10_000))));
+
+        let mut state = merged_with_number(13_000);
+        let head = Head::from_state(&state);
+        assert_eq!((head.value, head.expires_at), (total(2), None));
+
+        let edits = vec![Edit::Write(None, Cell::Expiry(Some(WallTime::from_millis(60_000))))];
+        let renewal = Change { seen: Some(Seen::default()), edits, ..Change::default() };
+        apply(&mut state, 14_000, &renewal);
+        assert_eq!(Head::from_state(&state).value, total(2));
+    }
+}

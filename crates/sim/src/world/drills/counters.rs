@@ -458,27 +458,3 @@ fn expired_counter_does_not_return_with_its_base() {
         });
     }
 }
-
-#[test]
-fn number_that_expired_during_a_split_hides_no_later_increment() {
-    run_drill(3, 1, |drill| {
-        let key = key("default", "key");
-        drill.split(&[2], 40);
-        drill.wait(15);
-        let value = Value { bytes: "5".into(), metadata: Metadata::default() };
-        let put = Put::new(key.clone(), None, value, Expiry::At(drill.in_seconds(3)));
-        let put_alone = async |db: Db<'_>| {
-            let quorum = QuorumOptions { w: Some(Level::One), ..QuorumOptions::default() };
-            db.with_quorum(quorum).put(put).await
-        };
-        drill.call(2, put_alone).expect("the put succeeds");
-        drill.wait(8);
-        drill.update(0, &key, add(2), Expiry::Never);
-        for _ in 0..6 {
-            drill.wait(20);
-            assert_eq!(drill.get(0, &key).as_deref(), Ok("2"));
-        }
-        drill.write(0, &key, Mutation::Renew(Some(drill.in_seconds(60)))).expect("renewed");
-        assert_eq!(drill.get(2, &key).as_deref(), Ok("2"));
-    });
-}
