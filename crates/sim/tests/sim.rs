@@ -228,6 +228,15 @@ fn regression_seeds_pass() {
     }
 }
 
+/// Seed 82: an old owner pushed more cold objects than a shard admits, so its handover never ended.
+#[test]
+fn cold_handover_passes_low_request_limit() {
+    let (life, trace_mode) = (Life::All, TraceMode::Hash);
+    let output =
+        run(RunConfig { seed: 82, minutes: 1, nodes: None, tuning: None, life, trace_mode });
+    assert_eq!(Report::new(82, &output).violations, []);
+}
+
 /// Seed 44: a put must not be asked to retry during a move if the new owner would accept it.
 #[test]
 fn put_reaches_new_owners_during_move() {

@@ -11,7 +11,9 @@ use crate::identity::NodeId;
 use crate::object::{ObjectKey, StoreKey};
 use crate::protocol::collect::CollectRequest;
 use crate::protocol::effect::{Effect, Input};
-use crate::protocol::message::{ExchangeRequest, ExchangeResponse, ReadKind, ShardMessage};
+use crate::protocol::message::{
+    ExchangeRequest, ExchangeResponse, Purpose, ReadKind, ShardMessage,
+};
 use crate::protocol::request::{NewValue, Operation, PutRequest, RequestError};
 use crate::protocol::store::{Keyspace, ReadPriority, Warmup};
 use crate::repair::exchange;
@@ -175,6 +177,11 @@ impl Shard {
                 waiting.next().is_some_and(|oldest| now.since(oldest) >= MAX_PAGE_WAIT)
                     || waiting.count() >= MAX_WAITING_PAGES
             }
+            // The sender's window bounds these. An exchange starts again after a refusal, so it might never get past it.
+            Input::Peer {
+                message: ShardMessage::Replicate { purpose: Purpose::Repair, .. },
+                ..
+            } => is_full,
             // Peers leave half of the places to this node's clients.
             Input::Peer { .. } => {
                 is_full || 2 * self.parking.request_count() >= self.config.max_requests
