@@ -75,6 +75,7 @@ pub use streaming::MAX_STREAM_OBJECTS;
 pub use summary::summarize;
 pub use trees::snapshot::{delete_snapshot, snapshot_rows};
 pub use warmups::{Need, warm_objects, warm_tokens};
+pub(crate) use warmups::{has_in_memory, warm_changes, warm_keys, warm_list};
 pub use write::{MAX_SIBLING_BYTES, MintError, MintedWrite, Stamps, Write};
 
 pub use crate::object::StoreKey;

@@ -61,97 +61,96 @@ pub fn warm_tokens(priority: ReadPriority, tokens: Vec<Token>, max_bytes: usize)
     })
 }
 
-impl Replica {
-    /// Whether the buffer or the cache has that much of an object.
-    #[inline]
-    pub(crate) fn has_in_memory(&self, key: &ObjectKey, need: Need) -> bool {
-        self.cache.contains(key.store_key(), need == Need::State)
-            || self.buffer.get(key.store_key().as_bytes()).is_some()
-    }
+/// Whether the buffer or the cache has that much of an object.
+#[inline]
+pub(crate) fn has_in_memory(replica: &Replica, key: &ObjectKey, need: Need) -> bool {
+    replica.cache.contains(key.store_key(), need == Need::State)
+        || replica.buffer.get(key.store_key().as_bytes()).is_some()
+}
 
-    /// The reads of [`Self::list`].
-    pub(crate) fn warm_list(&self, request: &ListRequest) -> Option<Warmup> {
-        let (partitions, partition) = (self.trees.partitions()?, request.partition);
-        self.trees.owned().get(&partition)?;
-        let (range, limits) = (listed_range(partitions, request), self.limits);
-        let (range, limit) = match &request.members {
-            Some(members) if let Some(query) = &members.query => {
-                let head = self.object_key(&request.bucket, members.key.clone());
-                (self.member_indexes.unindexed(&head, query)?, limits.index_rows)
-            }
-            Some(_) => (range, limits.page_rows.min(max_entries(request) + 1)),
-            None if self.is_bucket_empty(partition, &request.bucket) => return None,
-            None if self.is_sparse(partition, &request.bucket) => {
-                let Some(index) =
-                    self.key_indexes.reader(&request.bucket, Order::Token, &[partition].into())
-                else {
-                    return self.warm_index_build(
-                        &request.bucket,
-                        Order::Token,
-                        &[partition].into(),
-                    );
-                };
-                let (tokens, max_keys) = (partitions.range_of(partition), max_entries(request));
-                let lifecycles = Arc::clone(&self.lifecycles);
-                return Some(Rows::warmup(ReadPriority::Client, move |rows| {
-                    index.read_rows(tokens, &range, max_keys, limits.page_rows, rows, &lifecycles)
-                }));
-            }
-            None => (range, limits.page_rows),
-        };
-        let bucket = request.bucket.clone();
-        Some(Warmup::new(ReadPriority::Client, move |store| {
-            store.scan_filtered(&range, limit, PAGE_BYTES, &wants_bucket(&bucket))
-        }))
-    }
+/// The reads of [`Replica::list`].
+pub(crate) fn warm_list(replica: &Replica, request: &ListRequest) -> Option<Warmup> {
+    let (partitions, partition) = (replica.trees.partitions()?, request.partition);
+    replica.trees.owned().get(&partition)?;
+    let (range, limits) = (listed_range(partitions, request), replica.limits);
+    let (range, limit) = match &request.members {
+        Some(members) if let Some(query) = &members.query => {
+            let head = replica.object_key(&request.bucket, members.key.clone());
+            (replica.member_indexes.unindexed(&head, query)?, limits.index_rows)
+        }
+        Some(_) => (range, limits.page_rows.min(max_entries(request) + 1)),
+        None if replica.is_bucket_empty(partition, &request.bucket) => return None,
+        None if replica.is_sparse(partition, &request.bucket) => {
+            let Some(index) =
+                replica.key_indexes.reader(&request.bucket, Order::Token, &[partition].into())
+            else {
+                return warm_index_build(
+                    replica,
+                    &request.bucket,
+                    Order::Token,
+                    &[partition].into(),
+                );
+            };
+            let (tokens, max_keys) = (partitions.range_of(partition), max_entries(request));
+            let lifecycles = Arc::clone(&replica.lifecycles);
+            return Some(Rows::warmup(ReadPriority::Client, move |rows| {
+                index.read_rows(tokens, &range, max_keys, limits.page_rows, rows, &lifecycles)
+            }));
+        }
+        None => (range, limits.page_rows),
+    };
+    let bucket = request.bucket.clone();
+    Some(Warmup::new(ReadPriority::Client, move |store| {
+        store.scan_filtered(&range, limit, PAGE_BYTES, &wants_bucket(&bucket))
+    }))
+}
 
-    /// The reads of [`Self::list_keys`].
-    pub(crate) fn warm_keys(&self, request: &KeysRequest) -> Option<Warmup> {
-        let is_owned = |partition: &Partition| self.trees.owned().contains(partition);
-        let partitions: BTreeSet<_> = request.partitions.iter().copied().filter(is_owned).collect();
-        let Some(index) = self.key_indexes.reader(&request.bucket, Order::Key, &partitions) else {
-            return self.warm_index_build(&request.bucket, Order::Key, &partitions);
-        };
-        let limit = keys_limit(request, partitions.len(), self.trees.partitions()?, &self.limits);
-        let (request, lifecycles) = (request.clone(), Arc::clone(&self.lifecycles));
-        Some(Rows::warmup(ReadPriority::Client, move |rows| {
-            index.read_keys(&request, limit, rows, &lifecycles)
-        }))
-    }
+/// The reads of [`Replica::list_keys`].
+pub(crate) fn warm_keys(replica: &Replica, request: &KeysRequest) -> Option<Warmup> {
+    let is_owned = |partition: &Partition| replica.trees.owned().contains(partition);
+    let partitions: BTreeSet<_> = request.partitions.iter().copied().filter(is_owned).collect();
+    let Some(index) = replica.key_indexes.reader(&request.bucket, Order::Key, &partitions) else {
+        return warm_index_build(replica, &request.bucket, Order::Key, &partitions);
+    };
+    let limit = keys_limit(request, partitions.len(), replica.trees.partitions()?, &replica.limits);
+    let (request, lifecycles) = (request.clone(), Arc::clone(&replica.lifecycles));
+    Some(Rows::warmup(ReadPriority::Client, move |rows| {
+        index.read_keys(&request, limit, rows, &lifecycles)
+    }))
+}
 
-    fn warm_index_build(
-        &self,
-        bucket: &BucketName,
-        order: Order,
-        partitions: &BTreeSet<Partition>,
-    ) -> Option<Warmup> {
-        let (count, max_rows) = (self.trees.partitions()?, self.limits.index_rows);
-        let mut uncovered = self.key_indexes.uncovered(bucket, order, partitions);
-        uncovered.retain(|(partition, _)| !self.is_bucket_empty(*partition, bucket));
-        let bucket = bucket.clone();
-        Some(Rows::warmup(ReadPriority::Client, move |rows| {
-            read_unindexed(rows, &bucket, count, &uncovered, max_rows)
-        }))
-    }
+fn warm_index_build(
+    replica: &Replica,
+    bucket: &BucketName,
+    order: Order,
+    partitions: &BTreeSet<Partition>,
+) -> Option<Warmup> {
+    let (count, max_rows) = (replica.trees.partitions()?, replica.limits.index_rows);
+    let mut uncovered = replica.key_indexes.uncovered(bucket, order, partitions);
+    uncovered.retain(|(partition, _)| !replica.is_bucket_empty(*partition, bucket));
+    let bucket = bucket.clone();
+    Some(Rows::warmup(ReadPriority::Client, move |rows| {
+        read_unindexed(rows, &bucket, count, &uncovered, max_rows)
+    }))
+}
 
-    /// The reads of [`Self::changes_page`]. A reader that keeps up finds the objects in the cache, so they are optional.
-    pub(crate) fn warm_changes(
-        &self,
-        request: &ChangesRequest,
-        with_objects: bool,
-    ) -> Option<Warmup> {
-        let read_keys = self.changes.page_keys(request)?;
-        let (bucket, generation) =
-            (request.bucket.clone(), self.lifecycles.generation(&request.bucket));
-        Some(Warmup::new(ReadPriority::Client, move |store| {
-            read_keys(store).into_iter().filter(|_| with_objects).try_fold(
-                PAGE_BYTES,
-                |remaining, key| {
-                    let key = ObjectKey::new(bucket.clone(), key).in_generation(generation);
-                    let record = store.get(Keyspace::Objects, key.store_key().as_bytes()).ok()?;
-                    remaining.checked_sub(record.map_or(0, |record| record.len()))
-                },
-            )
-        }))
-    }
+/// The reads of [`Replica::changes_page`]. A reader that keeps up finds the objects in the cache, so they are optional.
+pub(crate) fn warm_changes(
+    replica: &Replica,
+    request: &ChangesRequest,
+    with_objects: bool,
+) -> Option<Warmup> {
+    let read_keys = replica.changes.page_keys(request)?;
+    let (bucket, generation) =
+        (request.bucket.clone(), replica.lifecycles.generation(&request.bucket));
+    Some(Warmup::new(ReadPriority::Client, move |store| {
+        read_keys(store).into_iter().filter(|_| with_objects).try_fold(
+            PAGE_BYTES,
+            |remaining, key| {
+                let key = ObjectKey::new(bucket.clone(), key).in_generation(generation);
+                let record = store.get(Keyspace::Objects, key.store_key().as_bytes()).ok()?;
+                remaining.checked_sub(record.map_or(0, |record| record.len()))
+            },
+        )
+    }))
 }

@@ -17,7 +17,9 @@ use crate::protocol::message::{
 use crate::protocol::request::{NewValue, Operation, PutRequest, RequestError};
 use crate::protocol::store::{Keyspace, ReadPriority, Warmup};
 use crate::repair::exchange;
-use crate::replica::{Need, warm_objects, warm_tokens};
+use crate::replica::{
+    Need, has_in_memory, warm_changes, warm_keys, warm_list, warm_objects, warm_tokens,
+};
 use crate::step::{Env, Phase};
 use crate::time::Instant;
 
@@ -37,7 +39,8 @@ impl Shard {
             self.shared.view.lifecycles.resolve(key);
         }
         let needs_store = |(key, need): (&ObjectKey, Need)| {
-            self.parking.contains(key.store_key()) || !self.shared.replica.has_in_memory(key, need)
+            self.parking.contains(key.store_key())
+                || !has_in_memory(&self.shared.replica, key, need)
         };
         if self.config.read_ahead && object_of(&input).map_or_else(|| may_scan(&input), needs_store)
         {
@@ -96,19 +99,19 @@ impl Shard {
     fn scan_warmup(&self, input: &Input, store: &Preloaded<'_>) -> Option<Warmup> {
         let (replica, view) = (&self.shared.replica, &self.shared.view);
         let changes = |request| {
-            let is_cached = replica.warm_changes(request, false)?.is_cached(store);
-            replica.warm_changes(request, true).filter(|_| !is_cached)
+            let is_cached = warm_changes(replica, request, false)?.is_cached(store);
+            warm_changes(replica, request, true).filter(|_| !is_cached)
         };
         let warmup = match input {
             Input::Client(request) => match &request.operation {
-                Operation::List(body) => replica.warm_list(body),
-                Operation::Keys(body) if body.node == view.me => replica.warm_keys(body),
+                Operation::List(body) => warm_list(replica, body),
+                Operation::Keys(body) if body.node == view.me => warm_keys(replica, body),
                 Operation::Changes(body) if body.node == view.me => return changes(body),
                 _ => None,
             },
             Input::Peer { from, message } => match message {
-                ShardMessage::List { body, .. } => replica.warm_list(body),
-                ShardMessage::Keys { body, .. } => replica.warm_keys(body),
+                ShardMessage::List { body, .. } => warm_list(replica, body),
+                ShardMessage::Keys { body, .. } => warm_keys(replica, body),
                 ShardMessage::Changes { body, .. } => return changes(body),
                 ShardMessage::Read { key, .. } => Some(hints::warm_page(
                     ReadPriority::Client,
