@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use stator_client::{Client, ClientError, Detail, NodeDocument, PartitionDocument};
-use stator_tool::survey::{Survey, SurveyEntry, query_status};
+use stator_tool::survey::{Survey, SurveyEntry, query_all, query_status};
 use tokio::time::{Instant, sleep};
 
 pub(crate) use reason::Reason;
@@ -57,6 +57,12 @@ pub(crate) async fn wait_for_convergence(
     let mut survey = query_status(client, Detail::Partitions).await?;
     loop {
         let status = tracker.observe(&survey, requested_at);
+        let status = match status {
+            Convergence::Converged if let Some(version) = unsettled_version(client).await => {
+                Convergence::Blocked(vec![Reason::Moving { version }])
+            }
+            status => status,
+        };
         let timed_out = started_at.elapsed() >= timeout;
         match status {
             Convergence::Converged => return Ok(verdict(Vec::new(), survey, started_at)),
@@ -78,6 +84,16 @@ pub(crate) async fn wait_for_convergence(
             }
         };
     }
+}
+
+/// The ring change that some member still considers in progress. The seed may know of its end first, and the others would
+/// wait for the seed if it were stopped then.
+async fn unsettled_version(seed: &Client) -> Option<u64> {
+    let query = async |client: Client| {
+        Ok((client.node_report(Detail::Sums).await?.node, client.cluster().await?.transition))
+    };
+    let survey = query_all(seed, query, |(node, _)| (&node.id, &node.name)).await.ok()?;
+    survey.responses().find_map(|(_, change)| Some(change.as_ref()?.version))
 }
 
 /// The status after a poll, taking earlier polls into account.
