@@ -58,8 +58,8 @@ pub(crate) async fn wait_for_convergence(
     loop {
         let status = tracker.observe(&survey, requested_at);
         let status = match status {
-            Convergence::Converged if let Some(version) = unsettled_version(client).await => {
-                Convergence::Blocked(vec![Reason::Moving { version }])
+            Convergence::Converged if let Some(reason) = check_settled(client).await => {
+                Convergence::Blocked(vec![reason])
             }
             status => status,
         };
@@ -86,14 +86,21 @@ pub(crate) async fn wait_for_convergence(
     }
 }
 
-/// The ring change that some member still considers in progress. The seed may know of its end first, and the others would
-/// wait for the seed if it were stopped then.
-async fn unsettled_version(seed: &Client) -> Option<u64> {
+/// Asks each member whether a ring change is in progress. The seed may know of its end first, and the others would wait for
+/// the seed if it were stopped then.
+async fn check_settled(seed: &Client) -> Option<Reason> {
     let query = async |client: Client| {
         Ok((client.node_report(Detail::Sums).await?.node, client.cluster().await?.transition))
     };
-    let survey = query_all(seed, query, |(node, _)| (&node.id, &node.name)).await.ok()?;
-    survey.responses().find_map(|(_, change)| Some(change.as_ref()?.version))
+    let survey = match query_all(seed, query, |(node, _)| (&node.id, &node.name)).await {
+        Ok(survey) => survey,
+        Err(error) => return Some(Reason::Lost { cause: error.to_string() }),
+    };
+    let mut members = survey.nodes.into_iter().filter(|node| !node.member.is_joining());
+    members.find_map(|SurveyEntry { member, response }| match response {
+        Ok((_, change)) => Some(Reason::Moving { version: change?.version }),
+        Err(cause) => Some(Reason::NotAsked { node: member.name, cause }),
+    })
 }
 
 /// The status after a poll, taking earlier polls into account.

@@ -1,4 +1,7 @@
+use serde_json::json;
 use stator_client::{ClusterDocument, HintsDocument, MemberDocument, PartitionDocument};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpListener;
 
 use super::*;
 
@@ -69,6 +72,38 @@ fn unsettled_ring_change_blocks_convergence() {
     let mut moving = survey([Ok(node_report(ROOTS)), Ok(node_report(ROOTS))]);
     moving.cluster.transition = serde_json::from_str(r#"{"version": 2}"#).expect("a change");
     assert_eq!(check(&moving), [Reason::Moving { version: 2 }]);
+}
+
+/// Serves one node's report and its view of the cluster.
+async fn serve(listener: TcpListener, report: NodeDocument, cluster: ClusterDocument) {
+    while let Ok((socket, _)) = listener.accept().await {
+        let mut lines = BufReader::new(socket).lines();
+        let request = lines.next_line().await.expect("read").expect("a request");
+        while lines.next_line().await.expect("read").is_some_and(|line| !line.is_empty()) {}
+        let body = if request.contains("/v1/cluster") { json!(cluster) } else { json!(report) };
+        let response = format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{body}");
+        lines.get_mut().write_all(response.as_bytes()).await.expect("written");
+    }
+}
+
+#[tokio::test]
+async fn waits_until_every_node_knows_that_the_change_has_ended() {
+    let mut cluster = survey([Ok(node_report(ROOTS)), Ok(node_report(ROOTS))]).cluster;
+    let mut listeners = Vec::new();
+    for member in &mut cluster.members {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        member.http = listener.local_addr().expect("bound").to_string();
+        listeners.push(listener);
+    }
+    let seed = Client::new(cluster.members[0].http.parse().expect("an address"));
+    for (index, listener) in listeners.into_iter().enumerate() {
+        let report = NodeDocument { id: cluster.members[index].id.clone(), ..node_report(ROOTS) };
+        let transition = serde_json::from_value(json!((index > 0).then(|| json!({"version": 2}))));
+        let view = ClusterDocument { transition: transition.expect("a change"), ..cluster.clone() };
+        tokio::spawn(serve(listener, report, view));
+    }
+    let verdict = wait_for_convergence(&seed, Duration::ZERO).await.expect("the seed responds");
+    assert_eq!(verdict.reasons, [Reason::Moving { version: 2 }]);
 }
 
 #[test]
