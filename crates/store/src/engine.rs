@@ -46,10 +46,12 @@ use crate::{file_system, limits};
 const MAX_SEALED_MEMTABLES: usize = 8;
 /// Writes stall at this many level 0 tables, since each one slows down every lookup.
 const MAX_L0_TABLES: usize = 24;
+/// Beyond this many, writes are slowed, so that a long merge ends before they stall.
+const SLOWDOWN_L0_TABLES: usize = 16;
 
 /// Memtables and level 1 grow up to this factor with the index, since larger ones need fewer merges.
 const MAX_GROWTH: u64 = 4;
-/// The time that a write takes per MiB if the whole log is dead.
+/// The time that a write takes per MiB if the whole log is dead, or level 0 is full.
 const MAX_DELAY_PER_MIB: Duration = Duration::from_millis(500);
 const MAX_WRITE_DELAY: Duration = Duration::from_millis(100);
 
@@ -109,8 +111,8 @@ pub(crate) struct Engine {
     /// False until the first commit, which may use the log's headroom.
     has_committed: AtomicBool,
     poison: Poison,
-    /// Called between chunks of background work to throttle it.
-    throttle: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    /// Called between chunks of background work to throttle it, with whether the work is urgent.
+    throttle: OnceLock<Box<dyn Fn(bool) + Send + Sync>>,
 }
 
 /// A snapshot of the current set of memtables and tables. Readers may hold it as long as they need.
@@ -276,10 +278,14 @@ impl Engine {
         self.sizes.grown(self.growth.load(Ordering::Relaxed))
     }
 
-    /// How long a write of this size should wait, so that the cleaner keeps up. Grows with the dead part of the log.
+    /// How long a write of this size should wait, so that the cleaner and the merges keep up. Grows with their backlog.
     pub(crate) fn write_delay(&self, bytes: impl FnOnce() -> usize) -> Option<Duration> {
-        let excess = self.backlog_percent.load(Ordering::Relaxed).checked_sub(SLOWDOWN_PERCENT)?;
-        let fraction = excess as f64 / (100 - SLOWDOWN_PERCENT) as f64;
+        let excess =
+            |value: u64, from: u64, to: u64| value.saturating_sub(from) as f64 / (to - from) as f64;
+        let dead = excess(self.backlog_percent.load(Ordering::Relaxed), SLOWDOWN_PERCENT, 100);
+        let tables = self.view().tables.level0_count() as u64;
+        let unmerged = excess(tables, SLOWDOWN_L0_TABLES as u64, MAX_L0_TABLES as u64);
+        let fraction = Some(dead.max(unmerged)).filter(|fraction| *fraction > 0.0)?;
         let mebibytes = bytes() as f64 / f64::from(1 << 20);
         Some(MAX_DELAY_PER_MIB.mul_f64(fraction * mebibytes).min(MAX_WRITE_DELAY))
     }
@@ -339,7 +345,7 @@ impl Engine {
     }
 
     /// Sets the callback that throttles background work.
-    pub(crate) fn set_throttle(&self, throttle: impl Fn() + Send + Sync + 'static) {
+    pub(crate) fn set_throttle(&self, throttle: impl Fn(bool) + Send + Sync + 'static) {
         self.throttle.get_or_init(|| Box::new(throttle));
     }
 

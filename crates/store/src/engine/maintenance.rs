@@ -85,7 +85,7 @@ impl Engine {
     }
 
     /// Whether maintenance is so far behind that it should not be throttled.
-    pub(crate) fn has_backlog(&self) -> bool {
+    fn has_backlog(&self) -> bool {
         self.sealed_count() > MAX_SEALED_MEMTABLES / 4
             || self.has_merge_backlog()
             || self.is_cleaning_urgent()
@@ -210,13 +210,13 @@ impl Engine {
 
     /// Whether writes are about to stall.
     fn is_near_stall(&self) -> bool {
-        self.view().sealed.len() >= MAX_SEALED_MEMTABLES / 2
+        self.sealed_count() >= MAX_SEALED_MEMTABLES / 2
     }
 
-    /// Pauses after a chunk of work, unless writes are about to stall.
+    /// Pauses after a chunk of work, unless there is a backlog. One can arise in the middle of a long merge.
     pub(super) fn throttle(&self) {
-        if let Some(throttle) = self.throttle.get().filter(|_| !self.is_near_stall()) {
-            throttle();
+        if let Some(throttle) = self.throttle.get() {
+            throttle(self.has_backlog());
         }
     }
 
@@ -240,8 +240,9 @@ impl Engine {
             let (mut tables, mut may_flush) = (Vec::new(), true);
             let mut current: Option<TableWriter<'_>> = None;
             for (index, entry) in entries.enumerate() {
-                if is_chunk_end(index) && !self.is_near_stall() {
-                    current.as_mut().map_or(Ok(()), TableWriter::sync_written)?;
+                if is_chunk_end(index) {
+                    let unsynced = current.as_mut().filter(|_| !self.is_near_stall());
+                    unsynced.map_or(Ok(()), TableWriter::sync_written)?;
                     self.throttle();
                 }
                 if is_chunk_end(index) && level > 0 && may_flush {

@@ -45,12 +45,16 @@ impl MergeJob {
 
     /// Returns iterators over the input tables, newest first.
     pub(crate) fn entries(&self) -> Vec<Entries> {
-        let mut sources = if self.level == 0 {
-            entries_per_table(&self.upper, &[])
-        } else {
-            vec![chain_entries(&self.upper, &[])]
+        let chain = |level: &Level| -> Entries {
+            let level = Arc::clone(level);
+            Box::new((0..level.len()).flat_map(move |index| level[index].all_entries()))
         };
-        sources.push(chain_entries(&self.lower, &[]));
+        let mut sources = if self.level == 0 {
+            self.upper.iter().map(Table::all_entries).collect()
+        } else {
+            vec![chain(&self.upper)]
+        };
+        sources.push(chain(&self.lower));
         sources
     }
 }
@@ -85,7 +89,7 @@ impl Levels {
     pub(crate) fn entries(&self, from: &[u8]) -> Vec<Entries> {
         let Some((level0, deeper)) = self.levels.split_first() else { return Vec::new() };
         let deeper = deeper.iter().map(|level| chain_entries(level, from));
-        entries_per_table(level0, from).into_iter().chain(deeper).collect()
+        level0.iter().map(|table| table.entries(from)).chain(deeper).collect()
     }
 
     pub(crate) fn tables(&self) -> impl Iterator<Item = &Arc<Table>> {
@@ -221,10 +225,6 @@ fn total_bytes(tables: &[Arc<Table>]) -> u64 {
 /// The index of the first table with a key at or after `key`. `level` must have no overlaps.
 fn lower_bound(level: &[Arc<Table>], key: &[u8]) -> usize {
     level.partition_point(|table| &table.last_key()[..] < key)
-}
-
-fn entries_per_table(tables: &[Arc<Table>], from: &[u8]) -> Vec<Entries> {
-    tables.iter().map(|table| table.entries(from)).collect()
 }
 
 /// Chains the entries of sorted, non-overlapping tables.

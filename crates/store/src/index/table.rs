@@ -30,6 +30,8 @@ const MAGICS: [&[u8; 4]; 2] = [b"TBL1", b"TBL2"];
 const FOOTER_BYTES: usize = 24;
 /// Verification reads about this many bytes at a time.
 const VERIFIED_BYTES: u64 = 1 << 20;
+/// A merge reads about this many bytes of each input at a time.
+const MERGED_BYTES: u64 = 256 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TableFormat {
@@ -139,22 +141,16 @@ impl Table {
 
     /// Checks the next blocks from `offset` on, or the directory after the last. Returns the offset at which to continue.
     pub(crate) fn verify(&self, offset: u64) -> io::Result<u64> {
-        let block_at =
-            |offset| self.blocks.partition_point(|at| self.block_bounds(*at).1 <= offset);
-        let first = block_at(offset);
+        let first = self.block_at(offset);
         if first == self.blocks.len() {
             return Ok(Self::load(Arc::clone(&self.file), self.number)?.bytes);
         }
-        let last = block_at(offset + VERIFIED_BYTES).min(self.blocks.len() - 1);
-        let (base, end) = (self.block_range(first).start, self.block_range(last).end);
-        let mut bytes = vec![0; (end - base) as usize];
-        self.file.read_at(&mut bytes, base)?;
-        for Range { start, end } in (first..=last).map(|index| self.block_range(index)) {
-            let block = &bytes[(start - base) as usize..(end - base) as usize];
-            Block::verify(block, checksum_seed(self.number, start))
+        let blocks = self.blocks_from(first, VERIFIED_BYTES);
+        for (start, block) in self.read_blocks(blocks.clone())? {
+            Block::verify(&block, checksum_seed(self.number, start))
                 .ok_or_else(|| damage_error(self.number))?;
         }
-        Ok(end)
+        Ok(self.block_range(blocks.end - 1).end)
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> io::Result<Option<Entry>> {
@@ -168,24 +164,60 @@ impl Table {
             .and_then(|(entry_key, entry)| (entry_key == key).then_some(entry)))
     }
 
-    /// Iterates over the entries starting at `from`.
+    /// Iterates over the entries starting at `from`, reading one block at a time.
     pub(crate) fn entries(self: &Arc<Self>, from: &[u8]) -> Entries {
         let table = Arc::clone(self);
         let first = self.find_block(from);
         let from = Bytes::copy_from_slice(from);
-        let blocks = (first..self.blocks.len()).map(move |number| {
+        self.flatten((first..self.blocks.len()).map(move |number| {
             let block = table.read_block(number)?;
-            let start = if number == first { block.lower_bound(&from) } else { 0 };
+            Ok((if number == first { block.lower_bound(&from) } else { 0 }, block))
+        }))
+    }
+
+    /// Iterates over all entries with large reads. A merge alternates between many tables, which defeats the OS's read-ahead.
+    pub(crate) fn all_entries(self: &Arc<Self>) -> Entries {
+        let (table, mut next, mut buffered) = (Arc::clone(self), 0, Vec::new().into_iter());
+        self.flatten(std::iter::from_fn(move || {
+            if buffered.len() == 0 && next < table.blocks.len() {
+                let blocks = table.blocks_from(next, MERGED_BYTES);
+                next = blocks.end;
+                match table.read_blocks(blocks) {
+                    Ok(blocks) => buffered = blocks.into_iter(),
+                    Err(error) => return Some(Err(error)),
+                }
+            }
+            let (start, bytes) = buffered.next()?;
+            Some(table.decode_block(start, bytes).map(|block| (0, block)))
+        }))
+    }
+
+    /// Iterates over the entries of each block, from the given index on.
+    fn flatten(
+        &self,
+        blocks: impl Iterator<Item = io::Result<(usize, Block)>> + Send + 'static,
+    ) -> Entries {
+        let number = self.number;
+        Box::new(blocks.flat_map(move |block| {
+            let (block, error) =
+                block.map_or_else(|error| (None, Some(Err(error))), |block| (Some(block), None));
             // Decode lazily, since a short scan needs only a few entries from each table.
-            let table_number = table.number;
-            Ok((start..block.len())
-                .map(move |index| block.entry(index).ok_or_else(|| damage_error(table_number))))
-        });
-        Box::new(blocks.flat_map(|block: io::Result<_>| {
-            let (entries, error) = block
-                .map_or_else(|error| (None, Some(Err(error))), |entries| (Some(entries), None));
+            let entries = block.map(|(start, block)| {
+                (start..block.len())
+                    .map(move |index| block.entry(index).ok_or_else(|| damage_error(number)))
+            });
             entries.into_iter().flatten().chain(error)
         }))
+    }
+
+    /// The index of the block that contains this offset of the file.
+    fn block_at(&self, offset: u64) -> usize {
+        self.blocks.partition_point(|at| self.block_bounds(*at).1 <= offset)
+    }
+
+    /// The blocks from `first` on that make up about `bytes`.
+    fn blocks_from(&self, first: usize, bytes: u64) -> Range<usize> {
+        first..(self.block_at(self.block_range(first).start + bytes) + 1).min(self.blocks.len())
     }
 
     /// The index of the first block that may have a key at or after `key`.
@@ -210,7 +242,21 @@ impl Table {
         let Range { start, end } = self.block_range(index);
         let mut bytes = vec![0; (end - start) as usize];
         self.file.read_at(&mut bytes, start)?;
-        Block::decode(bytes.into(), checksum_seed(self.number, start), self.is_packed)
+        self.decode_block(start, bytes.into())
+    }
+
+    /// Reads adjacent blocks at once. Returns the offset and the bytes of each.
+    fn read_blocks(&self, blocks: Range<usize>) -> io::Result<Vec<(u64, Bytes)>> {
+        let base = self.block_range(blocks.start).start;
+        let mut bytes = vec![0; (self.block_range(blocks.end - 1).end - base) as usize];
+        self.file.read_at(&mut bytes, base)?;
+        let mut bytes = Bytes::from(bytes);
+        let split = |Range { start, end }| (start, bytes.split_to((end - start) as usize));
+        Ok(blocks.map(|index| self.block_range(index)).map(split).collect())
+    }
+
+    fn decode_block(&self, offset: u64, bytes: Bytes) -> io::Result<Block> {
+        Block::decode(bytes, checksum_seed(self.number, offset), self.is_packed)
             .ok_or_else(|| damage_error(self.number))
     }
 }

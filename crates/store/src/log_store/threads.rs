@@ -62,15 +62,15 @@ struct State {
     /// Whether the index thread has yet to pick up the current reclaim.
     is_reclaim_pending: bool,
     next_reclaim: Option<Instant>,
-    /// The index thread's CPU time when it last resumed work, or `None` if it should not be throttled.
-    busy_since: Option<Duration>,
+    /// The index thread's CPU time when it last resumed work.
+    busy_since: Duration,
 }
 
 impl Threads {
     pub(super) fn start(engine: &Arc<Engine>, dir: &Path) -> io::Result<Self> {
         let mut threads = Self { dir: dir.to_owned(), shared: Arc::default(), handles: Vec::new() };
         let shared = Arc::clone(&threads.shared);
-        engine.set_throttle(move || shared.throttle());
+        engine.set_throttle(move |is_urgent| shared.throttle(is_urgent));
         threads.spawn("stator-log", engine, |engine, _| {
             if engine.needs_spare_segments() {
                 engine.prepare_segments().map(|()| true)
@@ -90,7 +90,7 @@ impl Threads {
                 // Seal the memtable, because deletions free no space until they are flushed.
                 engine.seal();
             }
-            shared.start_step(engine.has_backlog() || is_reclaiming);
+            shared.state.lock().busy_since = thread_cpu_time();
             let made_progress = engine.maintain(is_reclaiming)?;
             if is_reclaiming
                 && (!made_progress
@@ -247,19 +247,15 @@ impl Shared {
         );
     }
 
-    fn start_step(&self, is_urgent: bool) {
-        self.state.lock().busy_since = (!is_urgent).then(thread_cpu_time);
-    }
-
-    /// Sleeps after a chunk of work, unless the step is urgent.
-    fn throttle(&self) {
+    /// Sleeps after a chunk of work, unless it is urgent or part of a reclaim.
+    fn throttle(&self, is_urgent: bool) {
         let mut state = self.state.lock();
-        let Some(since) = state.busy_since else { return };
-        let should_sleep =
-            |state: &mut State| !state.is_stopping && state.reclaim_started_at.is_none();
-        let pause = thread_cpu_time().saturating_sub(since) * THROTTLE_FACTOR;
+        let should_sleep = |state: &mut State| {
+            !is_urgent && !state.is_stopping && state.reclaim_started_at.is_none()
+        };
+        let pause = thread_cpu_time().saturating_sub(state.busy_since) * THROTTLE_FACTOR;
         self.changed.wait_while_for(&mut state, should_sleep, pause);
-        state.busy_since = Some(thread_cpu_time());
+        state.busy_since = thread_cpu_time();
     }
 
     /// Returns whether a reclaim is in progress, and whether it started since the last call.

@@ -79,6 +79,39 @@ fn long_merge_lets_flushes_through() {
 }
 
 #[test]
+fn merge_backlog_slows_writes_and_ends_throttling() {
+    let sizes =
+        Sizes { memtable: 1 << 20, log_per_memtable: 1 << 20, table: 1 << 20, ..SPACE_SIZES };
+    let (engine, _) = Engine::open(Arc::new(SimulatedDisk::new()), sizes, 7).expect("opens");
+    let (engine, urgency) = (Arc::new(engine), Arc::new(Mutex::new(Vec::new())));
+    let add_table = |engine: &Engine, keys| {
+        let mut batch = Batch::new();
+        for key in 0..keys {
+            batch.put(Keyspace::Objects, u16::to_be_bytes(key).to_vec().into(), "value".into());
+        }
+        assert_eq!(engine.commit(&[batch]), Ok(true));
+        engine.seal();
+    };
+    add_table(&engine, 30_000);
+    assert!(engine.flush().expect("flushed"));
+    // Each chunk of the merge lets one more table into level 0.
+    let (weak, log) = (Arc::downgrade(&engine), Arc::clone(&urgency));
+    engine.set_throttle(move |is_urgent| {
+        let engine = weak.upgrade().expect("in use");
+        log.lock().push((is_urgent, engine.write_delay(|| 1 << 16), engine.should_stall_writes()));
+        if engine.sealed_count() == 0 {
+            add_table(&engine, 1);
+        }
+    });
+    assert!(engine.merge(true).expect("merged"));
+    let steps = urgency.lock().clone();
+    assert_eq!(steps[0], (false, None, false));
+    let before_stall = steps.iter().rfind(|(.., is_stalled)| !is_stalled).expect("there are steps");
+    assert!(matches!(before_stall, (true, Some(_), _)), "{steps:?}");
+    assert!(steps.is_sorted(), "{steps:?}");
+}
+
+#[test]
 fn writes_are_slowed_only_while_most_of_the_log_is_dead() {
     let (engine, _) = Engine::open(Arc::new(SimulatedDisk::new()), SPACE_SIZES, 7).expect("opens");
     for key in (0..1_000).chain((0..1_000).filter(|key| key % 10 > 0)) {
