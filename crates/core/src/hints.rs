@@ -22,7 +22,7 @@ use index::HintIndex;
 pub use record::{Hint, HintKey};
 pub use store::HintPage;
 use store::StoredHints;
-pub(crate) use store::warm_page;
+pub(crate) use store::{warm_count, warm_page};
 
 use crate::collections::KeyHasher;
 use crate::encoded::EncodedState;

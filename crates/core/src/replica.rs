@@ -74,8 +74,10 @@ pub use scrub::{ScrubPage, ScrubProgress};
 pub use streaming::MAX_STREAM_OBJECTS;
 pub use summary::summarize;
 pub use trees::snapshot::{delete_snapshot, snapshot_rows};
+pub(crate) use warmups::{
+    InMemory, cached_versions, in_memory, warm_changes, warm_keys, warm_list,
+};
 pub use warmups::{Need, warm_objects, warm_tokens};
-pub(crate) use warmups::{has_in_memory, warm_changes, warm_keys, warm_list};
 pub use write::{MAX_SIBLING_BYTES, MintError, MintedWrite, Stamps, Write};
 
 pub use crate::object::StoreKey;
@@ -284,7 +286,7 @@ impl Replica {
                 old_counts.map_or(0, |old_counts| old_counts.freed_bytes(new_counts));
             let bucket = if is_dropped { None } else { self.trees.track_bucket(key.bucket()) };
             if let Some(tree) = self.trees.get_mut(partition) {
-                tree.update(bucket, leaf, old_counts, new_counts);
+                tree.on_write(bucket, leaf, old_counts, new_counts, self.now.wall);
             }
             if let Some(tree) = self.scrub.tree_covering(partition, store_key) {
                 tree.update(bucket, leaf, old_counts, new_counts);
@@ -300,8 +302,7 @@ impl Replica {
             );
             if encoded.as_bytes().len() >= LARGE_VALUE_BYTES {
                 batch.summary =
-                    summarize_state(key, encoded, summary.digest, summary.values, decoded)
-                        .map(Box::new);
+                    summarize_state(key, encoded, summary.digest, summary.values, decoded);
             }
             let needs_state = encoded.as_bytes().len() > MAX_CACHED_STATE_BYTES
                 || is_indexed

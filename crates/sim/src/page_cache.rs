@@ -69,6 +69,11 @@ impl PageCache {
         self.pages.borrow().iter().filter(|(.., is_value)| *is_value).count()
     }
 
+    #[cfg(test)]
+    pub fn has_value(&self, key: &stator_core::object::ObjectKey) -> bool {
+        self.pages.borrow().contains(&(Keyspace::Objects, key.store_key().as_bytes().clone(), true))
+    }
+
     /// The number of disk reads since the last call.
     pub fn take_disk_reads(&self) -> u64 {
         self.disk_reads.take()
@@ -77,8 +82,9 @@ impl PageCache {
 
 impl CachedDisk<'_> {
     fn load(&self, keyspace: Keyspace, key: &[u8], is_value: bool) -> Result<(), StoreError> {
-        // The node's own records are small and often read.
-        if self.cache.rng.is_none() || keyspace == Keyspace::Meta {
+        // The node's own records are few and often read, except for the rows of change logs and key indexes.
+        let is_bulk = key.starts_with(b"w/e/") || key.starts_with(b"i/r/");
+        if self.cache.rng.is_none() || keyspace == Keyspace::Meta && !is_bulk {
             return Ok(());
         }
         let (page, mut pages) =

@@ -36,6 +36,21 @@ pub(crate) fn warm_page(
     Warmup::new(priority, move |store| scan_page(store, Keyspace::Hints, &range, limit))
 }
 
+/// The reads of a count that takes up to `limit` hints from these ranges, each after its cursor.
+pub(crate) fn warm_count<'a>(
+    ranges: impl Iterator<Item = (TokenRange, Option<&'a HintKey>)>,
+    limit: usize,
+) -> Warmup {
+    let ranges: Vec<_> =
+        ranges.take(limit).map(|(tokens, after)| HintKey::range(tokens, after)).collect();
+    Warmup::new(ReadPriority::Repair, move |store| {
+        ranges.iter().try_fold(limit, |limit, range| {
+            let (hints, _) = scan_page(store, Keyspace::Hints, range, limit).ok()?;
+            limit.checked_sub(hints.len().max(1)).filter(|limit| *limit > 0)
+        })
+    })
+}
+
 impl StoredHints {
     pub(super) fn get(
         &self,

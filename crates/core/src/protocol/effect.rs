@@ -163,6 +163,12 @@ pub enum Scan {
     Purge,
     /// The check that a database is empty.
     Inspection,
+    /// The count of hints after a start.
+    HintCount,
+    /// The deletion of old entries from change logs.
+    ChangeLogs,
+    /// The deletion of dropped key indexes.
+    KeyIndexes,
 }
 
 /// How much free space a disk has.

@@ -121,13 +121,13 @@ pub struct PartitionStatus {
     pub last_comparison: LastComparison,
 }
 
-/// Garbage statistics gathered by a scrub.
+/// Garbage statistics, which a scrub gathers and writes keep up to date.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScrubStats {
-    /// How many objects consisted only of tombstones and expired values when they were read.
+    /// The number of rows without a value.
     pub tombstones: u64,
-    /// The write time of the oldest tombstone, according to its coordinator's wall clock. `None` if there are
-    /// no tombstones, or if they were counted before the node restarted.
+    /// The write time of the oldest tombstone, or the time of a round that has dropped some since the last scrub. `None` if
+    /// there are no tombstones, or if they were counted before the node restarted.
     pub oldest_tombstone: Option<WallTime>,
     /// The length of the longest version vector.
     pub longest_vector: u32,

@@ -5,15 +5,16 @@
 //! change, so that a change and its metadata are recorded atomically. The shell has a single store writer,
 //! which commits and syncs the batches through [`Store`].
 
+mod batch;
 mod summary;
 mod warmup;
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use smallvec::SmallVec;
 
-pub use self::summary::RowSummary;
+pub use self::batch::{Batch, WriteOp};
+pub use self::summary::{Due, RowSummary};
 pub use self::warmup::Warmup;
 
 /// The separate key spaces of a store. Each is ordered by key.
@@ -46,88 +47,6 @@ pub const LARGE_VALUE_BYTES: usize = 512;
 
 /// The longest key that a store accepts, in bytes.
 pub const MAX_STORE_KEY: usize = crate::object::StoreKey::MAX_LEN;
-
-/// One change in a batch.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WriteOp {
-    /// Sets a key.
-    Put {
-        keyspace: Keyspace,
-        /// The key, at most [`MAX_STORE_KEY`] bytes.
-        key: Bytes,
-        /// The value, of any length.
-        value: Bytes,
-    },
-    /// Removes a key, if it exists.
-    Delete { keyspace: Keyspace, key: Bytes },
-}
-
-/// An ordered list of changes that are applied atomically.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Batch {
-    /// Most batches have a single operation.
-    ops: SmallVec<[WriteOp; 1]>,
-    /// The caller's estimate of the bytes that this batch frees. An engine would need reads to compute it.
-    pub freed_bytes: u64,
-    /// The summary of the first object that the batch puts, if the caller has it. An engine would need to hash the value.
-    pub summary: Option<Box<RowSummary>>,
-}
-
-impl FromIterator<WriteOp> for Batch {
-    fn from_iter<I: IntoIterator<Item = WriteOp>>(ops: I) -> Self {
-        Self { ops: ops.into_iter().collect(), freed_bytes: 0, summary: None }
-    }
-}
-
-impl Batch {
-    pub const fn new() -> Self {
-        Self { ops: SmallVec::new_const(), freed_bytes: 0, summary: None }
-    }
-
-    pub fn with_capacity(ops: usize) -> Self {
-        Self { ops: SmallVec::with_capacity(ops), freed_bytes: 0, summary: None }
-    }
-
-    pub fn put(&mut self, keyspace: Keyspace, key: Bytes, value: Bytes) {
-        self.ops.push(WriteOp::Put { keyspace, key, value });
-    }
-
-    pub fn delete(&mut self, keyspace: Keyspace, key: Bytes) {
-        self.ops.push(WriteOp::Delete { keyspace, key });
-    }
-
-    #[inline]
-    pub fn ops(&self) -> &[WriteOp] {
-        &self.ops
-    }
-
-    pub fn into_ops(self) -> Vec<WriteOp> {
-        self.ops.into_vec()
-    }
-
-    pub fn append(&mut self, mut other: Self) {
-        self.ops.append(&mut other.ops);
-        self.freed_bytes += other.freed_bytes;
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.ops.is_empty()
-    }
-
-    pub fn len(&self) -> usize {
-        self.ops.len()
-    }
-
-    /// Total size of the keys and values.
-    #[inline]
-    pub fn bytes(&self) -> usize {
-        let lengths = self.ops.iter().map(|op| match op {
-            WriteOp::Put { key, value, .. } => key.len() + value.len(),
-            WriteOp::Delete { key, .. } => key.len(),
-        });
-        lengths.sum()
-    }
-}
 
 /// An inclusive key range whose upper bound is a prefix: it also contains every key that starts with `to`.
 /// This lets a token range be expressed by its first and last token.

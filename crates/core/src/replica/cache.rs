@@ -15,6 +15,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use super::InMemory;
 use super::StoreKey;
 use crate::collections::KeyHasher;
 use crate::encoded::{EncodedState, Manifest};
@@ -159,12 +160,15 @@ impl ObjectCache {
         Summary::from_header(header, payload)
     }
 
-    /// Whether the object's versions are cached or, with `needs_values`, its full state.
+    /// How much of the object is cached.
     #[inline]
-    pub(super) fn contains(&self, key: &StoreKey, needs_values: bool) -> bool {
+    pub(super) fn in_memory(&self, key: &StoreKey) -> InMemory {
         let (segment, hash) = self.locate(key);
-        let len = self.segments[segment].state_len(hash, key.as_bytes());
-        len.is_some_and(|len| !needs_values || len as usize <= MAX_CACHED_STATE_BYTES)
+        match self.segments[segment].state_len(hash, key.as_bytes()) {
+            None => InMemory::Nothing,
+            Some(len) if len as usize <= MAX_CACHED_STATE_BYTES => InMemory::State,
+            Some(_) => InMemory::Versions,
+        }
     }
 
     pub(super) fn digest(&mut self, key: &StoreKey) -> Option<ObjectDigest> {

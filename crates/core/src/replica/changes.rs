@@ -20,8 +20,8 @@ use crate::identity::BootNumber;
 use crate::object::{BucketName, ObjectKey, ObjectState, StrongState};
 use crate::protocol::changes::{Checkpoint, Fingerprint, Offset};
 use crate::protocol::effect::{Effects, Ticket};
-use crate::protocol::store::{Batch, Keyspace, ReadStore, StoreError};
-use crate::time::Now;
+use crate::protocol::store::{Batch, Keyspace, ReadPriority, ReadStore, StoreError, Warmup};
+use crate::time::{Now, WallTime};
 use crate::token::Partition;
 use crate::types;
 
@@ -316,18 +316,34 @@ impl ChangeLogs {
         for (_, head) in expired {
             self.end(head.id, &mut batch);
         }
-        let LogSettings { shards, retention, .. } = self.settings;
         for head in self.logs.values_mut() {
-            let oldest = head.appended.saturating_sub(MAX_ENTRIES / u64::from(shards));
-            let is_old =
-                |entry: &Entry| entry.number < oldest || entry.written_at.after(retention) < wall;
-            let _ = trim(head, is_old, store, &mut batch);
+            let _ = trim(head, Cutoff::new(head, &self.settings, wall), store, &mut batch);
         }
         let has_more = batch.len() >= MAX_TRIMS_PER_STEP;
         if !batch.is_empty() {
             commits.write(batch, out);
         }
         has_more
+    }
+
+    /// The reads of [`Self::trim`].
+    pub(crate) fn warm_trim(&self, wall: WallTime) -> Option<Warmup> {
+        let cutoff = |head| Cutoff::new(head, &self.settings, wall);
+        let cutoffs: Vec<_> = self.logs.values().map(cutoff).collect();
+        let ended = self.ended.last().copied();
+        (ended.is_some() || !cutoffs.is_empty()).then(|| {
+            Warmup::new(ReadPriority::Cleanup, move |store| {
+                let mut limit = MAX_TRIMS_PER_STEP;
+                if let Some((id, deleted)) = ended
+                    && id.is_marked_ended(store)?
+                {
+                    limit -= id.entries(deleted, limit, store)?.0.len();
+                }
+                cutoffs.iter().try_fold(limit, |limit, cutoff| {
+                    Ok::<_, StoreError>(limit - cutoff.old_entries(limit, store)?.len())
+                })
+            })
+        })
     }
 
     fn end(&mut self, id: LogId, batch: &mut Batch) {
@@ -354,25 +370,50 @@ impl ChangeLogs {
     }
 }
 
+/// Decides which entries at the front of a log are old.
+#[derive(Clone, Copy)]
+struct Cutoff {
+    id: LogId,
+    trimmed: Offset,
+    min_number: u64,
+    retention: Duration,
+    now: WallTime,
+}
+
+impl Cutoff {
+    fn new(head: &LogHead, settings: &LogSettings, now: WallTime) -> Self {
+        let min_number = head.appended.saturating_sub(MAX_ENTRIES / u64::from(settings.shards));
+        Self { id: head.id, trimmed: head.trimmed, min_number, retention: settings.retention, now }
+    }
+
+    /// Reads up to `limit` old or damaged entries. Usually there are none, so it first reads one.
+    fn old_entries(&self, limit: usize, store: &dyn ReadStore) -> Result<Vec<Offset>, StoreError> {
+        let is_old = |(_, entry): &(Offset, Option<Entry>)| {
+            entry.as_ref().is_none_or(|entry| {
+                entry.number < self.min_number || entry.written_at.after(self.retention) < self.now
+            })
+        };
+        if limit == 0 || !self.id.entries(self.trimmed, 1, store)?.0.iter().any(is_old) {
+            return Ok(Vec::new());
+        }
+        let (entries, _) = self.id.entries(self.trimmed, limit, store)?;
+        Ok(entries.into_iter().take_while(is_old).map(|(offset, _)| offset).collect())
+    }
+}
+
 /// Deletes old or damaged entries from the front of a log.
 fn trim(
     head: &mut LogHead,
-    is_old: impl Fn(&Entry) -> bool,
+    cutoff: Cutoff,
     store: &dyn ReadStore,
     batch: &mut Batch,
 ) -> Result<(), StoreError> {
-    let should_trim = |(_, entry): &(Offset, Option<Entry>)| entry.as_ref().is_none_or(&is_old);
-    let (old_trimmed, limit) = (head.trimmed, MAX_TRIMS_PER_STEP.saturating_sub(batch.len()));
-    if limit > 0 && head.id.entries(old_trimmed, 1, store)?.0.iter().any(should_trim) {
-        for (offset, _) in
-            head.id.entries(old_trimmed, limit, store)?.0.into_iter().take_while(should_trim)
-        {
-            batch.delete(Keyspace::Meta, head.id.entry_key(offset));
-            head.trimmed = offset;
-        }
+    for offset in cutoff.old_entries(MAX_TRIMS_PER_STEP.saturating_sub(batch.len()), store)? {
+        batch.delete(Keyspace::Meta, head.id.entry_key(offset));
+        head.trimmed = offset;
     }
     // Save periodically, because the next boot resumes counting from the saved head.
-    if head.trimmed != old_trimmed || head.appended - head.saved >= MAX_TRIMS_PER_STEP as u64 {
+    if head.trimmed != cutoff.trimmed || head.appended - head.saved >= MAX_TRIMS_PER_STEP as u64 {
         head.save(batch);
     }
     Ok(())

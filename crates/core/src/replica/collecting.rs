@@ -14,6 +14,7 @@ use crate::lifecycle::Lifecycles;
 use crate::merkle::TreeSum;
 use crate::object::{Cell, ObjectKey, ObjectState, StrongState};
 use crate::protocol::collect::{Candidate, PRUNE_THRESHOLD};
+use crate::protocol::store::Due;
 use crate::strong::RETRY_WINDOW;
 use crate::time::WallTime;
 use crate::token::{Partition, PartitionCount, Token};
@@ -137,6 +138,11 @@ impl Collector {
             });
             if candidates.items.len() >= limits.candidates {
                 break;
+            }
+        }
+        for &(token, due) in &step.skipped {
+            if let Due::Collection(at) = due {
+                self.marks.add(token, Extent::Leaf, at);
             }
         }
         Candidates { bytes: step.finish(&mut self.marks), ..candidates }

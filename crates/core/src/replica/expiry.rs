@@ -9,7 +9,7 @@ use super::marks::{Extent, Marks, PassStep};
 use super::rows::Rows;
 use crate::encoded::EncodedState;
 use crate::object::{ObjectKey, ObjectState, StrongState};
-use crate::protocol::store::{Keyspace, ReadStore};
+use crate::protocol::store::{Due, Keyspace, ReadStore};
 use crate::time::{Stamp, WallTime};
 use crate::token::{Partition, PartitionCount};
 use crate::types::{Head, retention_end, without_deleted};
@@ -186,8 +186,10 @@ impl Expiry {
     }
 
     pub(super) fn finish(&mut self, step: ExpiryStep<'_>) -> ExpiryOutcome {
-        for &(token, expiry) in &step.pass.later_expiries {
-            self.marks.add(token, Extent::Leaf, expiry);
+        for &(token, due) in &step.pass.skipped {
+            if let Due::Expiry(at) = due {
+                self.marks.add(token, Extent::Leaf, at);
+            }
         }
         ExpiryOutcome { strong_keys: step.strong_keys, bytes: step.pass.finish(&mut self.marks) }
     }

@@ -17,7 +17,7 @@ use crate::identity::ActorId;
 use crate::object::{Content, ObjectKey, ObjectState};
 use crate::protocol::collect::{Candidate, CollectRound, DropCounts, PRUNE_THRESHOLD};
 use crate::protocol::effect::{Effects, Ticket};
-use crate::protocol::store::{ReadStore, RowSummary};
+use crate::protocol::store::{Due, ReadStore, RowSummary};
 use crate::time::WallTime;
 use crate::token::Partition;
 use crate::types::{Head, compact_row, without_expired};
@@ -99,11 +99,17 @@ impl Replica {
 
     /// Like [`Self::mark_row`], for a row whose value was not read.
     pub(super) fn mark_summarized(&mut self, key: &ObjectKey, summary: &RowSummary, now: WallTime) {
-        if let Some(due) = summary.expires_at {
-            self.expiry.mark(key, Extent::Leaf, due);
-        }
-        if summary.is_due(now) {
-            self.collector.mark(key, Extent::Leaf, now);
+        match summary.due() {
+            Due::Never => {}
+            Due::Expiry(at) => {
+                self.expiry.mark(key, Extent::Leaf, at);
+                if at <= now {
+                    self.collector.mark(key, Extent::Leaf, now);
+                }
+            }
+            Due::Collection(at) => self.collector.mark(key, Extent::Leaf, at.max(now)),
+            // Only a pass looks at the head.
+            Due::Floor(_) => self.collector.mark(key, Extent::Leaf, now),
         }
     }
 
@@ -259,10 +265,10 @@ impl Replica {
                 dropped.pruned += 1;
             }
         }
-        if let Some(tree) = self.trees.get_mut(partition) {
-            tree.on_tombstones_dropped(dropped.tombstones);
-        }
         if dropped.tombstones > 0 {
+            if let Some(tree) = self.trees.get_mut(partition) {
+                tree.on_tombstones_dropped(wall);
+            }
             // Some of the dropped writes may have been minted here (rule 1).
             self.actors.rotate(&partition, &tokens);
         }

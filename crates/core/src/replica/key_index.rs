@@ -21,7 +21,9 @@ use crate::identity::BootNumber;
 use crate::lifecycle::Lifecycles;
 use crate::object::{BucketName, Generation, ObjectKey, ObjectState};
 use crate::protocol::effect::{Effects, Ticket};
-use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore, StoreError, scan_page};
+use crate::protocol::store::{
+    Batch, KeyRange, Keyspace, ReadPriority, ReadStore, StoreError, Warmup, scan_page,
+};
 use crate::time::WallTime;
 use crate::token::{Partition, ShardSlot};
 
@@ -205,6 +207,15 @@ impl KeyIndexes {
             KeyIndex::new(IndexId::new(self.shard, self.scope.boot, self.created_count), head);
         index.save(self.scope, batch);
         self.indexes.entry(index.head.bucket.clone()).or_default().push(index);
+    }
+
+    /// The reads of [`Self::maintain`].
+    pub(crate) fn warm_purge(&self) -> Option<Warmup> {
+        let (id, remaining) = self.dropped.last()?.clone();
+        Some(Warmup::new(ReadPriority::Cleanup, move |store| {
+            store.get(Keyspace::Meta, &id.head_key())?;
+            scan_page(store, Keyspace::Meta, &remaining, ROWS_PER_STEP)
+        }))
     }
 
     fn purge_dropped(

@@ -4,6 +4,7 @@
 //! that aren't ready yet. Keys are marked by Merkle leaf to bound memory. Members are marked individually,
 //! since a whole collection lies in one leaf.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
@@ -14,8 +15,8 @@ use super::rows::{Row, Rows};
 use crate::encoded::EncodedState;
 use crate::merkle::LeafIndex;
 use crate::object::ObjectKey;
-use crate::protocol::store::{KeyRange, PAGE_BYTES, ReadPriority, RowSummary, Warmup};
-use crate::time::WallTime;
+use crate::protocol::store::{Due, KeyRange, PAGE_BYTES, ReadPriority, RowSummary, Warmup};
+use crate::time::{Stamp, WallTime};
 use crate::token::{Partition, PartitionCount, Token};
 
 /// Maximum number of exact spans per partition. Beyond it, whole leaves are marked.
@@ -164,8 +165,9 @@ impl Marks {
         let max_rows = limits.marked_rows;
         (!ranges.is_empty()).then(|| {
             Rows::warmup(ReadPriority::Cleanup, move |rows| {
+                let wants_due = wants_due(rows, now);
                 ranges.iter().try_fold((max_rows, PAGE_BYTES), |(limit, bytes), range| {
-                    let page = rows.read_filtered(range, limit, bytes, &wants_due(now)).ok()?;
+                    let page = rows.read_filtered(range, limit, bytes, &wants_due).ok()?;
                     let limit = limit.checked_sub(page.len()).filter(|limit| *limit > 0)?;
                     Some((limit, bytes.checked_sub(page.bytes() as usize)?))
                 })
@@ -189,8 +191,23 @@ impl Marks {
 }
 
 /// Skips the neighbours of a marked row that have nothing due at `now`.
-fn wants_due(now: WallTime) -> impl Fn(&Bytes, Option<&RowSummary>) -> bool {
-    move |_, summary| summary.is_none_or(|summary| summary.is_due(now))
+fn wants_due(rows: &Rows<'_>, now: WallTime) -> impl Fn(&Bytes, Option<&RowSummary>) -> bool {
+    let last_floor = RefCell::new(None);
+    move |key, summary| match summary.map(RowSummary::due) {
+        None => true,
+        Some(Due::Never) => false,
+        Some(Due::Expiry(at) | Due::Collection(at)) => at <= now,
+        Some(Due::Floor(since)) => ObjectKey::from_store_key(StoreKey::from_bytes(key.clone()))
+            .is_none_or(|member| since <= floor(rows, &member, &mut last_floor.borrow_mut())),
+    }
+}
+
+/// The floor of a member's head. `last` caches the previous lookup.
+fn floor(rows: &Rows<'_>, member: &ObjectKey, last: &mut Option<(ObjectKey, Stamp)>) -> Stamp {
+    match last {
+        Some((head, floor)) if member.is_member_of(head) => *floor,
+        _ => last.insert((member.head(), rows.floor_of(member))).1,
+    }
 }
 
 /// A cursor over the marked rows visited in one step, which may span several partitions. It borrows neither
@@ -203,8 +220,8 @@ pub(super) struct PassStep<'a> {
     bytes: usize,
     page: Option<MarkedPage>,
     now: WallTime,
-    /// The rows that were skipped because they expire later.
-    pub(super) later_expiries: Vec<(Token, WallTime)>,
+    /// The rows that were skipped because they are due later.
+    pub(super) skipped: Vec<(Token, Due)>,
 }
 
 /// The rows left to visit in the current page.
@@ -224,7 +241,7 @@ impl<'a> PassStep<'a> {
         Self {
             partitions,
             now,
-            later_expiries: Vec::new(),
+            skipped: Vec::new(),
             ranges_left: RANGES_PER_STEP,
             rows_left: limits.marked_rows,
             bytes: 0,
@@ -274,16 +291,16 @@ impl<'a> PassStep<'a> {
             let max_bytes = PAGE_BYTES - self.bytes;
             // A failed scan stops the node, whose next start marks the rows again.
             let Ok(page) =
-                rows.read_filtered(&range, self.rows_left, max_bytes, &wants_due(self.now))
+                rows.read_filtered(&range, self.rows_left, max_bytes, &wants_due(rows, self.now))
             else {
                 continue;
             };
             // Buffered rows can push a page over the limit.
             self.rows_left = self.rows_left.saturating_sub(page.len());
             self.bytes += page.bytes() as usize;
-            let expiries =
-                page.skipped.iter().map(|(key, summary)| key.token().zip((*summary)?.expires_at));
-            self.later_expiries.extend(expiries.flatten());
+            let dues =
+                page.skipped.iter().map(|(key, summary)| Some((key.token()?, (*summary)?.due())));
+            self.skipped.extend(dues.flatten());
             return Some(MarkedPage {
                 range,
                 rows: page.rows.into_iter(),

@@ -105,13 +105,7 @@ impl<'a> Members<'a> {
 
     /// The local floor that applies to a member row; `None` for a head.
     pub(super) fn floor_of(&self, key: &ObjectKey) -> Option<Stamp> {
-        if !key.is_member() {
-            return None;
-        }
-        // A head that is missing or unreadable here may exist on another replica.
-        let head_state =
-            self.rows.sole_object_at(key.head().token()).and_then(|(_, state)| state.decode().ok());
-        Some(head_state.as_ref().map(Head::from_state).unwrap_or_default().floor)
+        key.is_member().then(|| self.rows.floor_of(key))
     }
 
     /// Whether a row has neither visible data nor metadata that a late update may still need.

@@ -16,7 +16,9 @@ use crate::protocol::store::{
     FilteredPage, KeyRange, PAGE_BYTES, ReadPriority, ReadStore, RowSummary, StoreError,
     ValueFilter, Warmup,
 };
+use crate::time::Stamp;
 use crate::token::{Partition, PartitionCount, Token};
+use crate::types::Head;
 
 /// One object, or the key of a damaged one.
 #[derive(Clone, Debug)]
@@ -194,6 +196,13 @@ impl<'a> Rows<'a> {
         let mut rows = self.scan_rows(&StoreKey::range(token, token), 2).ok()?.rows.into_iter();
         let object = rows.next()?.object.ok()?;
         rows.next().is_none().then_some(object)
+    }
+
+    /// The floor of a member's head. A head that is missing or unreadable deletes nothing, since another replica may have it.
+    pub(super) fn floor_of(&self, member: &ObjectKey) -> Stamp {
+        let head = self.sole_object_at(member.head().token());
+        let state = head.and_then(|(_, state)| state.decode().ok());
+        state.as_ref().map(Head::from_state).unwrap_or_default().floor
     }
 
     /// Returns all objects with this token, skipping damaged ones.

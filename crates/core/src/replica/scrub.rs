@@ -61,6 +61,8 @@ pub(crate) struct Scrub {
     /// Whether the active scrub may have passed rows of a bucket that has since been dropped.
     has_missed_drop: bool,
     finished_at: BTreeMap<Partition, Instant>,
+    /// Whether partitions that have not been scrubbed since startup are due now.
+    distrusts_snapshots: bool,
     /// The buckets announced since startup.
     announced: BTreeSet<BucketName>,
 }
@@ -122,6 +124,11 @@ impl Scrub {
         self.finished_at.get(&partition).copied()
     }
 
+    /// Scrubs all partitions whose trees were loaded from snapshots, without waiting for their turns.
+    pub(crate) const fn verify_snapshots(&mut self) {
+        self.distrusts_snapshots = true;
+    }
+
     /// Whether a scrub is in progress.
     pub(crate) const fn is_active(&self) -> bool {
         self.active.is_some()
@@ -161,6 +168,7 @@ impl Scrub {
             let has_finished = self.finished_at.contains_key(*partition);
             let gap = if has_finished { period / MIN_GAP_DIVISOR } else { 0 };
             interval.is_zero()
+                || self.distrusts_snapshots && !has_finished
                 || since_turn + gap < now.instant.since(last_scrubbed(partition)).as_millis()
         };
         let owned = || trees.owned().iter();

@@ -8,8 +8,9 @@ use super::{StoreKey, decode_record};
 use crate::encoded::EncodedState;
 use crate::object::{ObjectDigest, ObjectKey, ObjectState};
 use crate::protocol::collect::PRUNE_THRESHOLD;
-use crate::protocol::store::RowSummary;
-use crate::time::WallTime;
+use crate::protocol::store::{Due, RowSummary};
+use crate::time::{Stamp, WallTime};
+use crate::types::{Head, member_value};
 
 /// Summarizes a stored record. Returns `None` if readers need its value anyway.
 pub fn summarize(store_key: &Bytes, record: &Bytes) -> Option<RowSummary> {
@@ -31,27 +32,39 @@ pub(super) fn summarize_state(
         return None;
     }
     let bytes = encoded.as_bytes();
-    let permanent = RowSummary {
+    let due = match decoded {
+        _ if ObjectState::is_permanent(bytes, PRUNE_THRESHOLD).ok()? => Due::Never,
+        Some(state) => due(key, encoded, state)?,
+        None => due(key, encoded, &encoded.decode().ok()?)?,
+    };
+    let vector_len = ObjectState::encoded_vector_len(bytes).ok()?.try_into().ok()?;
+    Some(RowSummary::new(
         digest,
-        bytes: bytes.len().try_into().ok()?,
-        values: values.try_into().ok()?,
-        vector_len: ObjectState::encoded_vector_len(bytes).ok()?.try_into().ok()?,
-        expires_at: None,
-        may_be_garbage: false,
-    };
-    if ObjectState::is_permanent(bytes, PRUNE_THRESHOLD).ok()? {
-        return Some(permanent);
+        bytes.len().try_into().ok()?,
+        values.try_into().ok()?,
+        vector_len,
+        due,
+    ))
+}
+
+/// Returns `None` for a plain row that a summary can't describe, such as a tombstone, whose age the scrub reports.
+fn due(key: &ObjectKey, encoded: &EncodedState, state: &ObjectState) -> Option<Due> {
+    let start = WallTime::default();
+    let DueTimes { expire, collect } = DueTimes::for_row(key, encoded, state, start);
+    if state.entries().is_empty() {
+        let is_settled = collect.is_none() && !is_compactable(state);
+        return is_settled.then(|| expire.map_or(Due::Never, Due::Expiry));
     }
-    let state = match decoded {
-        Some(state) => state,
-        None => &encoded.decode().ok()?,
-    };
-    let due = DueTimes::for_row(key, encoded, state, WallTime::default());
-    let is_typed = !state.entries().is_empty();
-    // The scrub counts tombstones and their age.
-    (is_typed || due.collect.is_none()).then_some(RowSummary {
-        expires_at: due.expire,
-        may_be_garbage: is_typed || is_compactable(state),
-        ..permanent
+    let oldest =
+        state.entries().iter().filter(|entry| entry.cell.is_value()).map(|entry| entry.since).min();
+    let is_live = |head: Head| head.value.is_some() && !state.has_collection_head();
+    Some(match oldest.filter(|_| !is_compactable(state)) {
+        Some(since) if key.is_member() && member_value(state, Stamp::default()).is_some() => {
+            Due::Floor(since)
+        }
+        Some(_) if !key.is_member() && is_live(Head::from_state(state)) => {
+            collect.map_or(Due::Never, Due::Collection)
+        }
+        _ => Due::Collection(start),
     })
 }

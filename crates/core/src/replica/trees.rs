@@ -143,7 +143,6 @@ impl PartitionTree {
         if !is_dead(state, wall) {
             return;
         }
-        stats.tombstones += 1;
         let written_at = state.siblings().iter().map(|sibling| sibling.stamp.wall()).max();
         stats.oldest_tombstone = match (stats.oldest_tombstone, written_at) {
             (Some(oldest), Some(written_at)) => Some(oldest.min(written_at)),
@@ -169,12 +168,26 @@ impl PartitionTree {
         self.dirty.insert(leaf);
     }
 
-    pub(super) fn on_tombstones_dropped(&mut self, count: u32) {
-        // Saturate, because the statistics omit tombstones written since the last scrub.
-        self.stats.tombstones = self.stats.tombstones.saturating_sub(count.into());
-        if self.stats.tombstones == 0 {
-            self.stats.oldest_tombstone = None;
+    /// Like [`Self::update`], for a write at time `now`.
+    #[inline]
+    pub(super) fn on_write(
+        &mut self,
+        bucket: Option<usize>,
+        leaf: LeafIndex,
+        before: Option<ObjectCounts>,
+        after: ObjectCounts,
+        now: WallTime,
+    ) {
+        self.update(bucket, leaf, before, after);
+        if after.is_garbage {
+            let oldest = self.stats.oldest_tombstone.filter(|_| self.garbage > 1);
+            self.stats.oldest_tombstone = oldest.or(Some(now));
         }
+    }
+
+    /// Only the next scrub can tell the age of the remaining tombstones. Until then it counts from this round.
+    pub(super) const fn on_tombstones_dropped(&mut self, now: WallTime) {
+        self.stats.oldest_tombstone = Some(now);
     }
 
     pub(super) fn forget_bucket_counts(&mut self) {
@@ -236,9 +249,13 @@ impl Trees {
         tree.dirty.is_empty().then_some(&tree.merkle)
     }
 
-    /// Statistics from the partition's last scrub.
+    /// Statistics from the partition's last scrub and the writes since.
     pub(crate) fn scrub_stats(&self, partition: Partition) -> ScrubStats {
-        self.by_partition.get(&partition).map_or_else(ScrubStats::default, |tree| tree.stats)
+        self.by_partition.get(&partition).map_or_else(ScrubStats::default, |tree| ScrubStats {
+            tombstones: tree.garbage,
+            oldest_tombstone: tree.stats.oldest_tombstone.filter(|_| tree.garbage > 0),
+            ..tree.stats
+        })
     }
 
     /// Total size of the partition's states, as tracked by its tree.

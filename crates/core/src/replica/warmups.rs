@@ -7,7 +7,7 @@ use super::key_index::Order;
 use super::listing::{keys_limit, listed_range, max_entries, read_unindexed, wants_bucket};
 use super::rows::Rows;
 use super::{Replica, StoreKey};
-use crate::object::{BucketName, ObjectDigest, ObjectKey};
+use crate::object::{BucketName, ObjectDigest, ObjectKey, ObjectState};
 use crate::protocol::changes::ChangesRequest;
 use crate::protocol::keys::KeysRequest;
 use crate::protocol::request::ListRequest;
@@ -61,11 +61,29 @@ pub fn warm_tokens(priority: ReadPriority, tokens: Vec<Token>, max_bytes: usize)
     })
 }
 
-/// Whether the buffer or the cache has that much of an object.
+/// How much of an object the buffer or the cache has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum InMemory {
+    Nothing,
+    Versions,
+    State,
+}
+
 #[inline]
-pub(crate) fn has_in_memory(replica: &Replica, key: &ObjectKey, need: Need) -> bool {
-    replica.cache.contains(key.store_key(), need == Need::State)
-        || replica.buffer.get(key.store_key().as_bytes()).is_some()
+pub(crate) fn in_memory(replica: &Replica, key: &ObjectKey) -> InMemory {
+    match replica.cache.in_memory(key.store_key()) {
+        InMemory::State => InMemory::State,
+        _ if replica.buffer.get(key.store_key().as_bytes()).is_some() => InMemory::State,
+        cached => cached,
+    }
+}
+
+/// The digest and the versions of a cached object.
+pub(crate) fn cached_versions(
+    replica: &mut Replica,
+    key: &ObjectKey,
+) -> Option<(ObjectDigest, ObjectState)> {
+    replica.cache.versions(key.store_key()).map(|cached| (cached.summary.digest, cached.versions))
 }
 
 /// The reads of [`Replica::list`].

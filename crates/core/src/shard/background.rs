@@ -15,8 +15,10 @@ use crate::peers::delivery::{Delivery, DeliveryReason};
 use crate::protocol::effect::{Effect, Scan, Timer};
 use crate::protocol::message::{ReplicateRefusal, ShardMessage};
 use crate::protocol::observe::Observation;
+use crate::protocol::store::Warmup;
 use crate::replica::Replica;
 use crate::shard::{Shard, partition_of};
+use crate::step::StepContext;
 use crate::step::{Env, Event, Phase};
 
 /// The interval between ticks if nothing is urgent.
@@ -45,6 +47,20 @@ impl WorkKind {
     }
 }
 
+/// Deletes a batch of old rows from the change logs and the key indexes. Returns whether there may be more.
+fn trim_logs_and_indexes(is_moving: bool, cx: &mut StepContext<'_>) -> bool {
+    let mut is_cached = |scan, warmup: Option<Warmup>| {
+        warmup.is_none_or(|warmup| cx.read_ahead.is_cached(scan, || warmup, cx.store, cx.out))
+    };
+    let has_logs = is_cached(Scan::ChangeLogs, cx.replica.changes.warm_trim(cx.now.wall));
+    let has_indexes = is_cached(Scan::KeyIndexes, cx.replica.key_indexes.warm_purge());
+    let Replica { changes, key_indexes, commits, .. } = cx.replica;
+    let is_trimming = !has_logs || changes.trim(cx.now, cx.store, commits, cx.out);
+    let is_purging =
+        !has_indexes || key_indexes.maintain(!is_moving, cx.now.wall, cx.store, commits, cx.out);
+    is_trimming || is_purging
+}
+
 impl Shard {
     pub(super) fn on_read_ahead(&mut self, scan: Scan, env: &mut Env<'_>) {
         self.shared.read_ahead.complete(scan);
@@ -68,7 +84,11 @@ impl Shard {
                 false
             }
             // These continue with their next timer.
-            Scan::Purge | Scan::Inspection => false,
+            Scan::Purge
+            | Scan::Inspection
+            | Scan::HintCount
+            | Scan::ChangeLogs
+            | Scan::KeyIndexes => false,
         };
         if has_more {
             cx.budget.request_wake();
@@ -96,9 +116,7 @@ impl Shard {
         let dropping = !is_moving && self.drop_handed_over(env);
         self.update_log_coverage(env);
         let cx = &mut self.shared.context(env);
-        let Replica { changes, key_indexes, commits, .. } = cx.replica;
-        let mut trimming = changes.trim(cx.now, cx.store, commits, cx.out);
-        trimming |= key_indexes.maintain(!is_moving, cx.now.wall, cx.store, commits, cx.out);
+        let trimming = trim_logs_and_indexes(is_moving, cx);
         self.tasks.notify_all(&Event::CapacityAvailable, cx);
         self.tasks.start_due(cx);
         if cx.view.transition.as_ref().is_some_and(|transition| !transition.is_marked_settled()) {

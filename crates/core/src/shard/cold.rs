@@ -5,20 +5,23 @@ mod preloaded;
 use std::time::Duration;
 
 use self::preloaded::Preloaded;
+use super::shared::Shared;
 use super::{Shard, partition_of};
 use crate::hints::{self, HintKey};
 use crate::identity::NodeId;
-use crate::object::{ObjectKey, StoreKey};
+use crate::object::context::SealedContext;
+use crate::object::{ConflictRule, ObjectKey, StoreKey};
 use crate::protocol::collect::CollectRequest;
 use crate::protocol::effect::{Effect, Input};
 use crate::protocol::message::{
     ExchangeRequest, ExchangeResponse, Purpose, ReadKind, ShardMessage,
 };
-use crate::protocol::request::{NewValue, Operation, PutRequest, RequestError};
+use crate::protocol::request::{NewValue, Operation, Precedence, PutRequest, RequestError};
 use crate::protocol::store::{Keyspace, ReadPriority, Warmup};
 use crate::repair::exchange;
 use crate::replica::{
-    Need, has_in_memory, warm_changes, warm_keys, warm_list, warm_objects, warm_tokens,
+    InMemory, Need, cached_versions, in_memory, warm_changes, warm_keys, warm_list, warm_objects,
+    warm_tokens,
 };
 use crate::step::{Env, Phase};
 use crate::time::Instant;
@@ -40,7 +43,13 @@ impl Shard {
         }
         let needs_store = |(key, need): (&ObjectKey, Need)| {
             self.parking.contains(key.store_key())
-                || !has_in_memory(&self.shared.replica, key, need)
+                || match in_memory(&self.shared.replica, key) {
+                    InMemory::State => false,
+                    InMemory::Versions => {
+                        need == Need::State || keeps_values(&input, key, &mut self.shared)
+                    }
+                    InMemory::Nothing => true,
+                }
         };
         if self.config.read_ahead && object_of(&input).map_or_else(|| may_scan(&input), needs_store)
         {
@@ -229,6 +238,29 @@ fn object_of(input: &Input) -> Option<(&ObjectKey, Need)> {
             _ => return None,
         },
         _ => return None,
+    })
+}
+
+/// Whether a write may keep some of the cached object's values, as a new sibling does, and so has to read them.
+fn keeps_values(input: &Input, key: &ObjectKey, shared: &mut Shared) -> bool {
+    let put = match input {
+        Input::Client(request) if let Operation::Put(put) = &request.operation => put,
+        Input::Peer { message: ShardMessage::ForwardPut { body, .. }, .. } => body,
+        Input::Peer { message: ShardMessage::Replicate { state, .. }, .. } => {
+            let supersedes = state.manifest().and_then(|manifest| manifest.supersedes);
+            return cached_versions(&mut shared.replica, key).map(|(digest, _)| digest)
+                != supersedes;
+        }
+        _ => return false,
+    };
+    let rule = shared.view.bucket(key.bucket()).fixed.conflicts;
+    if rule == ConflictRule::LastWriteWins && put.precedence == Precedence::Newest {
+        return false;
+    }
+    let context =
+        put.context.as_ref().and_then(SealedContext::parse_unverified).unwrap_or_default();
+    cached_versions(&mut shared.replica, key).is_none_or(|(_, versions)| {
+        !versions.siblings().iter().all(|sibling| context.covers(sibling.dot))
     })
 }
 

@@ -7,12 +7,10 @@
 use std::collections::BTreeMap;
 
 use super::partition_of;
-use crate::hints::warm_page;
-use crate::hints::{Hint, HintKey, HintWriter};
+use crate::hints::{Hint, HintKey, HintWriter, warm_count, warm_page};
 use crate::identity::NodeId;
 use crate::peers::delivery::{Delivery, DeliveryReason};
-use crate::protocol::effect::Effect;
-use crate::protocol::effect::Scan;
+use crate::protocol::effect::{Effect, Scan};
 use crate::protocol::observe::Observation;
 use crate::protocol::store::ReadPriority;
 use crate::replica::Waiter;
@@ -65,7 +63,15 @@ impl Handoff {
             return;
         }
         let Some(ring) = &cx.view.ring else { return };
-        let mut remaining = MAX_COUNTED_PER_STEP;
+        let (index, mut remaining) = (&cx.hints.index, MAX_COUNTED_PER_STEP);
+        let uncounted =
+            cx.slot.partitions(cx.view).filter(|partition| !index.is_counted(*partition));
+        let ranges = uncounted
+            .map(|partition| (ring.partitions.range_of(partition), index.cursor(partition)));
+        let warmup = || warm_count(ranges, remaining);
+        if !cx.read_ahead.is_cached(Scan::HintCount, warmup, cx.store, cx.out) {
+            return;
+        }
         for partition in cx.slot.partitions(cx.view) {
             while !cx.hints.index.is_counted(partition) {
                 if remaining == 0 {

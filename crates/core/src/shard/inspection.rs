@@ -86,7 +86,11 @@ impl Inspection {
                 return true;
             }
             // Trust only a count that this process computed from the rows, not a saved one.
-            let may_skip = self.cost >= EXHAUSTIVE_STEPS * step_cost
+            let is_large = self.cost >= EXHAUSTIVE_STEPS * step_cost;
+            if is_large {
+                cx.replica.scrub.verify_snapshots();
+            }
+            let may_skip = is_large
                 && cx.replica.scrub.finished_at(partition).is_some()
                 && cx.replica.is_bucket_empty(partition, &self.bucket);
             if may_skip || !cx.view.has_data(ring, partition) {

@@ -43,8 +43,8 @@ const PUT: Bounds = Bounds {
     // slow replica. Timers are never cancelled, so each has a cost both when set and when it fires.
     timers: 1,
     // Covers all three replicas and the request. `cargo bench --bench hot -- shards` measures the resulting
-    // time per put. One on each replica holds the summary, which saves the store from decoding the state.
-    max_step_allocations: 14,
+    // time per put.
+    max_step_allocations: 11,
     // Encoding into a preallocated buffer doesn't allocate. Decoding a state allocates three times: once to
     // share the frame's bytes, and once each for the key and the manifest, which live on the heap to keep
     // messages small. More would indicate a copy.
@@ -66,7 +66,7 @@ const FIRST_PUT: Bounds = Bounds {
     // There is no superseded state for the manifests to refer to.
     max_message_bytes: PUT.max_message_bytes - 32,
     // Measured.
-    max_step_allocations: 17,
+    max_step_allocations: 14,
     ..PUT
 };
 
@@ -78,7 +78,7 @@ const PUT_AFTER_PAUSE: Bounds = Bounds {
     // The deadline, and the coordinator's timer for probes.
     timers: 2,
     // Measured. Most collections allocate for their first entry.
-    max_step_allocations: 52,
+    max_step_allocations: 49,
     ..FIRST_PUT
 };
 
@@ -94,7 +94,7 @@ const FORWARDED_PUT: Bounds = Bounds {
     // cover for a slow replica.
     timers: 3,
     // A put's allocations, plus those of the coordinator and the list of remembered puts.
-    max_step_allocations: 20,
+    max_step_allocations: 17,
     // A put's allocations, plus seven for the forwarded put and its response, which use protobuf.
     max_codec_allocations: 13,
     ..PUT
@@ -142,7 +142,7 @@ const UNCACHED_PUT: Bounds = Bounds {
     // One per replica, to read the versions. The rest of the put proceeds as on a cache hit.
     lookups: 3,
     // Measured. Each replica reads and decodes its state.
-    max_step_allocations: 37,
+    max_step_allocations: 34,
     ..PUT
 };
 

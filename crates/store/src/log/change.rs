@@ -58,7 +58,7 @@ impl Change {
     pub(crate) fn from_batches(batches: &[Batch], packs: bool) -> Vec<Self> {
         let mut changes = Vec::with_capacity(batches.iter().map(Batch::len).sum());
         for batch in batches {
-            let mut summary = batch.summary.as_deref().copied();
+            let mut summary = batch.summary;
             for op in batch.ops() {
                 let (WriteOp::Put { keyspace, key, .. } | WriteOp::Delete { keyspace, key }) = op;
                 let content = match op {

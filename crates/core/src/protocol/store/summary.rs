@@ -2,68 +2,99 @@
 //! value.
 //!
 //! ```text
-//! version: u8, flags: u8, values: u8, vector length: u8, size: u32, expiry: u64, digest: 16 bytes
+//! version: u8, kind of due: u8, values: u8, vector length: u8, size: u32, time or stamp: u64, digest: 16 bytes
 //! ```
 
 use bytes::{Buf, BufMut};
 
 use crate::object::ObjectDigest;
-use crate::time::WallTime;
+use crate::time::{Stamp, WallTime};
 
 /// Summaries of another version are ignored. It must change with the digest's algorithm.
 const VERSION: u8 = 1;
-const HAS_EXPIRY: u8 = 1;
-const MAY_BE_GARBAGE: u8 = 2;
+
+/// When expiry or collection needs a row's value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Due {
+    Never,
+    /// When its last plain or strong value expires.
+    Expiry(WallTime),
+    /// When a round may delete or shrink it.
+    Collection(WallTime),
+    /// Once its head's floor reaches this stamp. Only for a member.
+    Floor(Stamp),
+}
+
+/// A [`Due`] without its payload. Keeping the two apart lets a summary fit into an effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum DueKind {
+    Never = 0,
+    Expiry = 1,
+    Collection = 2,
+    Floor = 4,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RowSummary {
-    pub digest: ObjectDigest,
-    /// The size of the encoded state.
-    pub bytes: u32,
+    due_kind: DueKind,
     /// The number of distinct values.
     pub values: u8,
     pub vector_len: u8,
-    /// When the last plain or strong value expires.
-    pub expires_at: Option<WallTime>,
-    /// Whether only the value shows when the row can be collected, as for a typed row.
-    pub may_be_garbage: bool,
+    /// The size of the encoded state.
+    pub bytes: u32,
+    due_bits: u64,
+    pub digest: ObjectDigest,
 }
 
 impl RowSummary {
     pub const ENCODED_BYTES: usize = 32;
 
-    /// Whether expiry or collection may have something to do with this row at time `at`.
-    pub fn is_due(&self, at: WallTime) -> bool {
-        self.may_be_garbage || self.expires_at.is_some_and(|expiry| expiry <= at)
+    pub const fn new(
+        digest: ObjectDigest,
+        bytes: u32,
+        values: u8,
+        vector_len: u8,
+        due: Due,
+    ) -> Self {
+        let (due_kind, due_bits) = match due {
+            Due::Never => (DueKind::Never, 0),
+            Due::Expiry(at) => (DueKind::Expiry, at.as_millis()),
+            Due::Collection(at) => (DueKind::Collection, at.as_millis()),
+            Due::Floor(stamp) => (DueKind::Floor, stamp.to_bits()),
+        };
+        Self { due_kind, values, vector_len, bytes, due_bits, digest }
+    }
+
+    pub const fn due(&self) -> Due {
+        match self.due_kind {
+            DueKind::Never => Due::Never,
+            DueKind::Expiry => Due::Expiry(WallTime::from_millis(self.due_bits)),
+            DueKind::Collection => Due::Collection(WallTime::from_millis(self.due_bits)),
+            DueKind::Floor => Due::Floor(Stamp::from_bits(self.due_bits)),
+        }
     }
 
     pub fn encode(&self) -> [u8; Self::ENCODED_BYTES] {
         let mut encoded = [0; Self::ENCODED_BYTES];
         let mut out = &mut encoded[..];
-        let flags = u8::from(self.expires_at.is_some()) * HAS_EXPIRY
-            + u8::from(self.may_be_garbage) * MAY_BE_GARBAGE;
-        out.put_slice(&[VERSION, flags, self.values, self.vector_len]);
+        out.put_slice(&[VERSION, self.due_kind as u8, self.values, self.vector_len]);
         out.put_u32_le(self.bytes);
-        out.put_u64_le(self.expires_at.unwrap_or_default().as_millis());
+        out.put_u64_le(self.due_bits);
         out.put_slice(self.digest.as_bytes());
         encoded
     }
 
     /// Returns `None` unless `encoded` is a summary of the current version.
     pub fn decode(encoded: &[u8]) -> Option<Self> {
-        let (&[VERSION, flags, values, vector_len], mut rest) = encoded.split_first_chunk()? else {
+        let (&[VERSION, kind, values, vector_len], mut rest) = encoded.split_first_chunk()? else {
             return None;
         };
         let bytes = rest.try_get_u32_le().ok()?;
-        let expiry = WallTime::from_millis(rest.try_get_u64_le().ok()?);
-        Some(Self {
-            digest: ObjectDigest::new(rest.try_into().ok()?),
-            bytes,
-            values,
-            vector_len,
-            expires_at: (flags & HAS_EXPIRY != 0).then_some(expiry),
-            may_be_garbage: flags & MAY_BE_GARBAGE != 0,
-        })
+        let due_bits = rest.try_get_u64_le().ok()?;
+        let kinds = [DueKind::Never, DueKind::Expiry, DueKind::Collection, DueKind::Floor];
+        let due_kind = kinds.into_iter().find(|known| *known as u8 == kind)?;
+        let digest = ObjectDigest::new(rest.try_into().ok()?);
+        Some(Self { due_kind, values, vector_len, bytes, due_bits, digest })
     }
 }
 
@@ -73,17 +104,10 @@ mod tests {
 
     #[test]
     fn only_current_version_decodes() {
-        for (expires_at, may_be_garbage) in [(None, true), (Some(WallTime::from_millis(7)), false)]
-        {
-            let digest = ObjectDigest::new([9; 16]);
-            let summary = RowSummary {
-                digest,
-                bytes: 600,
-                values: 2,
-                vector_len: 3,
-                expires_at,
-                may_be_garbage,
-            };
+        let (at, stamp) = (WallTime::from_millis(7), Stamp::from_bits(8));
+        for due in [Due::Never, Due::Expiry(at), Due::Collection(at), Due::Floor(stamp)] {
+            let summary = RowSummary::new(ObjectDigest::new([9; 16]), 600, 2, 3, due);
+            assert_eq!(summary.due(), due);
             let mut encoded = summary.encode();
             assert_eq!(RowSummary::decode(&encoded), Some(summary));
             assert_eq!(RowSummary::decode(&encoded[..31]), None);

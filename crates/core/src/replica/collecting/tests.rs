@@ -130,7 +130,8 @@ fn value_is_collected_only_after_expiry() {
     assert_eq!(fixture.search().items, [], "nothing has expired");
     fixture.wall = WallTime::from_millis(1000);
     fixture.scrub();
-    assert_eq!(fixture.replica.trees.scrub_stats(PARTITION).tombstones, 1);
+    let tombstones = fixture.replica.trees.scrub_stats(PARTITION).tombstones;
+    assert_eq!(tombstones, 0, "an expired value counts once it is stripped");
     let candidates = [candidate("early", &early)];
     assert_eq!(fixture.search().items, candidates, "a live sibling keeps the object");
 
@@ -282,11 +283,12 @@ fn dropping_retires_actor_id_but_pruning_does_not() {
     let pruned = ["prunable", "prunable too"].map(|name| candidate(name, &prunable));
     assert_eq!(fixture.drop_collected(&pruned), DropCounts { tombstones: 0, pruned: 2 });
     assert_eq!(fixture.replica.actor(PARTITION), actor);
+    fixture.wall = WallTime::from_millis(9_000);
     let tombstones = ["dead", "dead too"].map(|name| candidate(name, &dead));
     assert_eq!(fixture.drop_collected(&tombstones), DropCounts { tombstones: 2, pruned: 0 });
     assert_eq!(fixture.replica.actor(PARTITION), None);
     let stats = fixture.replica.trees.scrub_stats(PARTITION);
-    assert_eq!((stats.tombstones, stats.oldest_tombstone), (1, Some(Stamp::default().wall())));
+    assert_eq!((stats.tombstones, stats.oldest_tombstone), (1, Some(fixture.wall)));
     fixture.drop_collected(&[candidate("stays", &dead)]);
     let stats = fixture.replica.trees.scrub_stats(PARTITION);
     assert_eq!((stats.tombstones, stats.oldest_tombstone), (0, None));

@@ -69,7 +69,7 @@ fn row_key(partition: Partition) -> Bytes {
 fn encode(boot: BootNumber, tree: &PartitionTree) -> Bytes {
     let mut row = BytesMut::new();
     row.put_u64(boot.0);
-    row.put_u64(tree.stats.tombstones);
+    row.put_u64(tree.garbage);
     row.put_u32(tree.stats.longest_vector);
     row.put_u64(tree.bytes);
     for (leaf, sum) in tree.merkle.occupied() {

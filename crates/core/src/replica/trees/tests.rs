@@ -9,6 +9,7 @@ use super::super::{Replica, ScrubProgress, Write};
 use super::*;
 use crate::identity::{ActorId, BootNumber};
 use crate::lifecycle::Lifecycles;
+use crate::object::ConflictRule;
 use crate::object::context::Context;
 use crate::object::{Content, Generation};
 use crate::protocol::effect::{Effect, Effects};
@@ -365,6 +366,26 @@ fn damage_behind_scrub_cursor_is_excluded_from_tree() {
     assert_eq!(fixture.replica.trees.merkle(PARTITION), None, "one leaf is dirty");
     fixture.replica.recompute_dirty_leaves(&fixture.disk);
     assert_eq!(fixture.replica.trees.merkle(PARTITION), Some(&fixture.expected_tree(PARTITION)));
+}
+
+#[test]
+fn tombstone_statistics_need_no_scrub() {
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.scrub(), Some(ScrubProgress::Finished(PARTITION)));
+    let mut write_at = |millis, name: &[u8], value: Option<Content>| {
+        let (key, wall) = (object("carts", name), WallTime::from_millis(millis));
+        let mut put = write(&key, "value", Context::default(), 100);
+        put.rule = ConflictRule::LastWriteWins;
+        put.value = value.map_or(put.value, Into::into);
+        fixture.replica.now.wall = wall;
+        fixture.replica.mint(wall, put, WAITER, &fixture.disk, &mut fixture.out).expect("minted");
+        let stats = fixture.replica.trees.scrub_stats(PARTITION);
+        (stats.tombstones, stats.oldest_tombstone.map(WallTime::as_millis))
+    };
+    assert_eq!(write_at(1_000, b"a", Some(Content::Tombstone)), (1, Some(1_000)));
+    assert_eq!(write_at(2_000, b"a", None), (0, None));
+    assert_eq!(write_at(3_000, b"a", Some(Content::Tombstone)), (1, Some(3_000)));
+    assert_eq!(write_at(4_000, b"b", Some(Content::Tombstone)), (2, Some(3_000)));
 }
 
 /// Scrub statistics are reported while the shard owns the partition, and discarded afterwards.

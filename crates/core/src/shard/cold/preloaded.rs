@@ -85,17 +85,20 @@ impl ReadStore for Preloaded<'_> {
         max_bytes: usize,
         wants_value: ValueFilter<'_>,
     ) -> Result<FilteredPage, StoreError> {
-        let (request, mut pages) = ((range.clone(), limit, max_bytes), self.pages.borrow_mut());
+        // The filter may read this store too, so `pages` must not be borrowed while it runs.
+        let (request, mut pages) = ((range.clone(), limit, max_bytes), self.pages.take());
         let is_reusable = |(recorded, page): &(PageRequest, FilteredPage)| {
             *recorded == request
                 && !page.skipped.iter().any(|(key, summary)| wants_value(key, summary.as_ref()))
         };
-        if let Some(index) = pages.iter().position(is_reusable) {
-            return Ok(pages.swap_remove(index).1);
+        let recorded = pages.iter().position(is_reusable).map(|index| pages.swap_remove(index).1);
+        self.pages.replace(pages);
+        if let Some(page) = recorded {
+            return Ok(page);
         }
         let page = self.store.scan_filtered(range, limit, max_bytes, wants_value)?;
         if self.is_recording.get() {
-            pages.push((request, page.clone()));
+            self.pages.borrow_mut().push((request, page.clone()));
         }
         Ok(page)
     }

@@ -216,7 +216,7 @@ fn ages(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
     )?;
     page.gauge(
         "stator_replica_scrub_oldest_age_seconds",
-        "Longest time since a partition here was last read in full; counted from the start if it \
+        "Longest time since a partition here was last scrubbed; counted from the start if it \
          was not.",
         seconds(ages.scrub),
     )?;
@@ -233,13 +233,14 @@ fn collection(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Re
     let scans = || totals.partitions.values().map(|replica| replica.scrub_stats);
     page.gauge(
         "stator_tombstones",
-        "Tombstones and expired values that the last scan of each partition counted.",
+        "Tombstones and expired values that are stored now.",
         scans().map(|scan| scan.tombstones).sum::<u64>() as f64,
     )?;
     let oldest = scans().filter_map(|scan| scan.oldest_tombstone).min();
     page.gauge(
         "stator_tombstone_oldest_age_seconds",
-        "Age of the oldest tombstone or expired value; 0 if there are none.",
+        "Age of the oldest tombstone or expired value; 0 if there are none. It restarts in a \
+         partition that has dropped some, until its next scrub.",
         oldest.map_or(0.0, |oldest| age(oldest, snapshot.taken_at)),
     )?;
     page.gauge(

@@ -2,12 +2,17 @@
 
 use std::time::Duration;
 
-use stator_core::object::ObjectKey;
+use bytes::Bytes;
+use stator_core::membership::admin::AdminRequest;
+use stator_core::object::{Container, Metadata, ObjectKey, Value};
+use stator_core::protocol::changes::ChangesRequest;
+use stator_core::protocol::request::Operation;
 use stator_core::ring::StagedChange;
 use stator_core::types::Update;
-use stator_db::{Expiry, Mutation};
+use stator_db::{Expiry, KeyScan, Mutation, Node};
 
-use super::{Drill, add, key, run_drill_with};
+use super::{Drill, SimulatedNode, add, key, run_drill_with};
+use crate::node::CHANGE_RETENTION;
 use crate::release::Release;
 use crate::tuning::Tuning;
 
@@ -102,6 +107,92 @@ fn trees_and_expiry_read_no_other_values() {
         assert_eq!(drill.world.nodes[1].page_cache.cached_values(), 1);
         drill.wait(150);
         assert!(!drill.stores(1, &late));
+    });
+}
+
+#[test]
+fn collection_reads_only_typed_values_that_are_due() {
+    run_drill_with(COLD, Release::Current, 3, 1, |drill| {
+        let [kept, deleted, sum, window] =
+            ["kept", "deleted", "sum", "window"].map(|name| key("redis.0", name));
+        let members =
+            Update::Members((0..30).map(|name| (format!("{name}").into(), true)).collect());
+        drill.update(0, &kept, members.clone(), Expiry::Never);
+        drill.update(0, &deleted, members, Expiry::Never);
+        drill.update(0, &sum, add(1), Expiry::Never);
+        drill.update(0, &window, add(1), Expiry::At(drill.in_seconds(200)));
+        drill.write(0, &deleted, Mutation::Delete).expect("deleted");
+        // The crash loses all marks.
+        drill.kill(&[0, 1, 2]);
+        drill.start(&[0, 1, 2]);
+        drill.wait(30 * 60);
+        let member = |set: &ObjectKey| set.member_key(Container::Set, b"7");
+        for node in 0..3 {
+            let rows = [&member(&kept), &sum, &member(&deleted), &window];
+            assert_eq!(rows.map(|key| drill.stores(node, key)), [true, true, false, false]);
+            let page_cache = &drill.world.nodes[node].page_cache;
+            assert!(!page_cache.has_value(&member(&kept)) && !page_cache.has_value(&sum));
+        }
+    });
+}
+
+#[test]
+fn upkeep_of_logs_indexes_and_hints_does_not_block_shards() {
+    run_drill_with(COLD, Release::Current, 4, 1, |drill| {
+        let bucket = key("redis.0", "key").bucket().clone();
+        let [owner, .., absent, fallback] = drill.nodes_for(&key("redis.0", "key"))[..] else {
+            unreachable!("there are four nodes")
+        };
+        let request = ChangesRequest {
+            node: drill.world.view_of(owner).expect("it runs").me,
+            shard: 0,
+            bucket: bucket.clone(),
+            prefix: Bytes::new(),
+            after: None,
+            checkpoint: None,
+            may_resume: false,
+        };
+        let watch = async move |node: SimulatedNode| {
+            node.request(Operation::Changes(Box::new(request)), Duration::from_secs(1))
+                .await
+                .map(drop)
+        };
+        drill.call_node(owner, watch).expect("the log starts");
+        drill.kill(&[absent]);
+        drill.wait(15);
+        keys(40).for_each(|key| drill.set(owner, &key, "value", Expiry::Never));
+        assert_no_blocking(drill, |drill| drill.advance(3 * CHANGE_RETENTION));
+
+        drill.kill(&[fallback]);
+        assert_no_blocking(drill, |drill| {
+            drill.start(&[fallback]);
+            drill.wait(10);
+        });
+
+        let mut scan = KeyScan::new(bucket.clone(), Bytes::new(), None);
+        drill.call(owner, async move |db| scan.next_page(&db, 100).await).expect("listed");
+        drill.start(&[absent]);
+        drill.wait(30);
+        assert_no_blocking(drill, |drill| {
+            drill.world.send_admin_request(owner, AdminRequest::DropBucket(bucket));
+            drill.wait(60);
+        });
+    });
+}
+
+/// The cache has only the versions of such a value.
+#[test]
+fn sibling_of_large_value_does_not_block_shards() {
+    let tuning = Tuning { cache_bytes: 1 << 20, ..COLD };
+    run_drill_with(tuning, Release::Current, 3, 1, |drill| {
+        let key = key("carts", "cart");
+        let put = |drill: &mut Drill, node: usize| {
+            let value =
+                Value { bytes: vec![node as u8; 5_000].into(), metadata: Metadata::default() };
+            drill.write(node, &key, Mutation::Put(value, Expiry::Never)).expect("stored");
+        };
+        put(drill, 0);
+        assert_no_blocking(drill, |drill| put(drill, 1));
     });
 }
 
