@@ -18,6 +18,7 @@
 
 mod change;
 mod compact;
+mod counter_base;
 mod document;
 mod head_rank;
 mod row;
@@ -29,9 +30,9 @@ use std::time::Duration;
 
 pub use change::{Change, Edit, Minter, Seen, without_expired};
 pub use compact::{compact_row, is_past_retention, retention_end, without_deleted};
+pub(crate) use counter_base::counter_base;
 pub use document::{Document, Kind, Tally, TypeError, Update, parse_score};
-pub use head_rank::{has_rival_heads, member_rank, rank_to_confirm, was_confirmed};
-pub(crate) use row::counter_base;
+pub use head_rank::{has_rival_heads, member_rank, rank_to_confirm, was_confirmed, was_emptied};
 pub use row::{Head, member_value};
 pub(crate) use runs::{created_at as counter_created_at, deleted as deleted_runs};
 pub use score::{Rank, Score, ScoreRange, parse_bound};

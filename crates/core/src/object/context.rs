@@ -8,7 +8,7 @@ mod seal;
 
 pub use seal::{ContextKey, SealedContext, Sealer};
 
-use crate::object::{ConflictRule, ObjectState};
+use crate::object::{Cell, ConflictRule, ObjectState};
 use crate::time::Stamp;
 use crate::version::{Dot, VersionVector};
 
@@ -40,7 +40,9 @@ impl Context {
 
     /// The context of a reader who has seen the whole `state`.
     pub fn from_state(state: &ObjectState) -> Self {
-        let (stamp, is_typed) = (state.newest_stamp(), !state.entries().is_empty());
+        let is_typed = !state.entries().is_empty();
+        let stamp = is_typed.then(|| floor_of_deleted_collection(state)).flatten();
+        let stamp = stamp.unwrap_or_else(|| state.newest_stamp());
         Self { vector: state.vector().clone(), dots: Vec::new(), stamp, is_typed }
     }
 
@@ -76,6 +78,17 @@ impl Context {
         }
         self
     }
+}
+
+/// With siblings, a context's stamp deletes members. If a collection was deleted, a reader has seen none above its floor,
+/// whatever was put since.
+fn floor_of_deleted_collection(state: &ObjectState) -> Option<Stamp> {
+    let floor =
+        state.entries().iter().try_fold(Stamp::default(), |floor, entry| match &entry.cell {
+            Cell::Cleared { up_to, steps } if steps.is_empty() => Some(floor.max(*up_to)),
+            _ => None,
+        });
+    floor.filter(|_| state.rule() == ConflictRule::Siblings)
 }
 
 /// Why a context was refused. Nothing is written in that case.

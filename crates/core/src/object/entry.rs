@@ -23,7 +23,7 @@ pub struct Entry {
     pub dot: Dot,
     pub stamp: Stamp,
     /// In a member's row, the head's stamp from the update that created this entry. In a collection's head,
-    /// its rank, or the type to which an expiry applies (safety rule 24).
+    /// its rank, or the type to which an expiry applies. In a counter, its origin (safety rule 24).
     pub since: Stamp,
     pub slot: Slot,
     pub cell: Cell,

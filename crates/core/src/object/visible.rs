@@ -131,6 +131,13 @@ fn has_same_value(sibling: &Sibling, value: &Value) -> bool {
     matches!(&sibling.content, Content::Value(other) if visible_parts(other) == visible_parts(value))
 }
 
+impl Sibling {
+    /// Whether readers see both as the same value.
+    pub(crate) fn has_value_of(&self, other: &Self) -> bool {
+        matches!(&other.content, Content::Value(value) if has_same_value(self, value))
+    }
+}
+
 fn hash(value: &Value) -> u64 {
     let mut hasher = Xxh3::new();
     visible_parts(value).hash(&mut hasher);

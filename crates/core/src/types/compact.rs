@@ -83,7 +83,12 @@ pub fn compact_row(
         let stamp = live_entries()
             .map(|entry| entry.stamp)
             .fold(row.cleared_upto(slot.as_ref()).next(), Stamp::max);
-        let since = live_entries().map(|entry| entry.since).max().unwrap_or_default();
+        // A member's sum survives the deletes that its newest run survives. A counter keeps its origin.
+        let since = match floor {
+            Some(_) => live_entries().map(|entry| entry.since).max(),
+            None => entries.iter().map(|entry| entry.since).min(),
+        };
+        let since = since.unwrap_or_default();
         let dot = mint();
         let cell = Cell::Count(CounterStep {
             writer: Writer::Folded,

@@ -32,6 +32,15 @@ pub fn was_confirmed(head: &ObjectState, container: Container) -> bool {
     head.entries().iter().any(|entry| entry.cell == Cell::Head(container) && of(entry) != LOWEST)
 }
 
+/// Whether a last removal has taken away the collection's expiry, and no update has set one since.
+pub fn was_emptied(head: &ObjectState, container: Container) -> bool {
+    let expiries = head.entries().iter().filter(|entry| matches!(entry.cell, Cell::Expiry(_)));
+    let newest = expiries.max_by_key(|entry| (entry.stamp, entry.dot));
+    newest.is_some_and(|entry| {
+        entry.cell == Cell::Expiry(None) && entry.since == expiry_scope(container)
+    })
+}
+
 /// Whether the row has the heads of several types.
 pub fn has_rival_heads(head: &ObjectState) -> bool {
     let cells = head.entries().iter().map(|entry| &entry.cell);

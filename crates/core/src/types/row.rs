@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::counter_base::counter_base;
 use super::{Document, head_rank};
 use crate::object::context::Context;
 use crate::object::{
     Amount, Cell, ConflictRule, Container, Content, CounterStep, Entry, ObjectState, Sibling,
     Sketch, Writer,
 };
-use crate::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
+use crate::time::{Stamp, WallTime};
 
 /// A row's entries, with the delete state that determines which of them are live.
 pub(super) struct Row<'a> {
@@ -189,44 +190,8 @@ pub fn member_value(state: &ObjectState, floor: Stamp) -> Option<Document> {
     Row::new(state, Some(floor)).value(None)
 }
 
-/// The plain value that a counter starts from, and its numeric amount. Once there are increments, the oldest
-/// sibling is used, so that the total doesn't drop when a new sibling appears. Values written after the
-/// counter expired are ignored.
-pub(crate) fn counter_base(state: &ObjectState) -> Option<(&Sibling, Amount)> {
-    if state.entries().iter().any(|entry| matches!(entry.cell, Cell::Register(_))) {
-        return None;
-    }
-    let is_counting = state.entries().iter().any(|entry| matches!(entry.cell, Cell::Count(_)));
-    let sole_sibling =
-        || state.visible(WallTime::default()).single_value().map(|(sibling, _)| sibling);
-    let is_after_expiry = |sibling: &Sibling| matches!(newest_expiry(state, None), Some((expiry_stamp, Some(expires_at))) if sibling.stamp > expiry_stamp && sibling.stamp.wall() >= expires_at);
-    let values = state
-        .siblings()
-        .iter()
-        .filter(|sibling| sibling.content != Content::Tombstone && !is_after_expiry(sibling))
-        .filter(|sibling| !has_expired_before_counter(state, sibling));
-    let keeps_siblings = state.rule() == ConflictRule::Siblings;
-    let sibling = if is_counting && keeps_siblings {
-        values.min_by_key(|sibling| (sibling.stamp, sibling.dot))
-    } else {
-        sole_sibling()
-    }?;
-    Some((sibling, Amount::parse(&sibling.live(WallTime::default())?.bytes)?))
-}
-
-/// Whether the sibling had expired before any increment. Its writer and theirs were cut off from each other, and as their
-/// base it would make them expire. A renewal leaves an expiry entry, and the increments may then be later than their base's expiry.
-pub(super) fn has_expired_before_counter(state: &ObjectState, sibling: &Sibling) -> bool {
-    let Content::Value(value) = &sibling.content else { return false };
-    let Some(expires_at) = value.metadata.expires_at else { return false };
-    let counts = state.entries().iter().filter(|entry| matches!(entry.cell, Cell::Count(_)));
-    let oldest = counts.map(|entry| entry.stamp.wall()).min();
-    oldest.is_some_and(|oldest| expires_at.after(2 * MAX_CLOCK_SKEW) < oldest)
-        && newest_expiry(state, None).is_none()
-}
-
 /// The stamp and time of the newest expiry entry that applies to a value of this container type.
-fn newest_expiry(
+pub(super) fn newest_expiry(
     state: &ObjectState,
     container: Option<Container>,
 ) -> Option<(Stamp, Option<WallTime>)> {
@@ -259,13 +224,11 @@ impl Head {
             };
         }
         let (row, base) = (Row::new(state, None), counter_base(state));
-        let value = row.value(base.map(|(_, number)| number));
+        let value = row.value(base.map(|base| base.amount));
         let container = value.as_ref().and_then(|value| value.kind().container());
         let expires_at = match (&value, newest_expiry(state, container)) {
             (Some(_), Some((_, at))) => at,
-            (Some(Document::Counter(_)), None) => {
-                base.and_then(|(sibling, _)| sibling.live(WallTime::default())?.metadata.expires_at)
-            }
+            (Some(Document::Counter(_)), None) => base.and_then(|base| base.expires_at),
             _ => None,
         };
         Self { value, expires_at, floor: row.head_floor() }
@@ -304,7 +267,7 @@ impl Head {
             counter_base(state).filter(|_| matches!(self.value, Some(Document::Counter(_))));
         let is_outranked = self.value.is_some() && state.rule() == ConflictRule::LastWriteWins;
         let is_base =
-            move |sibling: &Sibling| base_value.is_some_and(|(base, _)| base.dot == sibling.dot);
+            move |sibling: &Sibling| base_value.is_some_and(|base| base.includes(sibling));
         state.siblings().iter().filter(move |sibling| !is_outranked && !is_base(sibling))
     }
 
@@ -338,59 +301,5 @@ impl Head {
             siblings.push(Sibling { dot: newest.dot, stamp: newest.stamp, content });
         }
         state.with_siblings(siblings)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::identity::ActorId;
-    use crate::object::{Metadata, Value};
-    use crate::types::{Change, Edit, Minter, Seen, Update};
-    use crate::version::Dot;
-
-    const RULE: ConflictRule = ConflictRule::Siblings;
-
-    fn apply(state: &mut ObjectState, millis: u64, change: &Change) {
-        let (wall, mut counter) = (WallTime::from_millis(millis), millis);
-        let mut next_dot = || {
-            counter += 1;
-            Dot { actor: ActorId::new(1), counter }
-        };
-        state.begin_typed_write(RULE, next_dot());
-        let minter = Minter { next_dot: &mut next_dot, stamp: Stamp::at(wall), wall };
-        change.apply(state, minter).expect("the change fits the type");
-    }
-
-    /// A counter of 2 from this time, merged with a concurrent put of 5 that expires at 10 s.
-    fn merged_with_number(counted_at: u64) -> ObjectState {
-        let mut increment = Change { seen: Some(Seen::default()), ..Change::default() };
-        increment.push(None, &Update::add(2.into()));
-        let mut counter = ObjectState::default();
-        apply(&mut counter, counted_at, &increment);
-
-        let metadata =
-            Metadata { expires_at: Some(WallTime::from_millis(10_000)), ..Metadata::default() };
-        let content = Content::Value(Value { bytes: "5".into(), metadata });
-        let dot = Dot { actor: ActorId::new(2), counter: 1 };
-        let (stamp, mut number) = (Stamp::at(WallTime::from_millis(1_000)), ObjectState::default());
-        number.write(RULE, &Context::default(), Sibling { dot, stamp, content });
-        counter.merge(number)
-    }
-
-    #[test]
-    fn number_is_no_base_of_increments_after_its_expiry() {
-        let total = |number: i64| Some(Document::Counter(number.into()));
-        let head = Head::from_state(&merged_with_number(9_000));
-        assert_eq!((head.value, head.expires_at), (total(7), Some(WallTime::from_millis(10_000))));
-
-        let mut state = merged_with_number(13_000);
-        let head = Head::from_state(&state);
-        assert_eq!((head.value, head.expires_at), (total(2), None));
-
-        let edits = vec![Edit::Write(None, Cell::Expiry(Some(WallTime::from_millis(60_000))))];
-        let renewal = Change { seen: Some(Seen::default()), edits, ..Change::default() };
-        apply(&mut state, 14_000, &renewal);
-        assert_eq!(Head::from_state(&state).value, total(2));
     }
 }

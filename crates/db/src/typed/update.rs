@@ -20,7 +20,7 @@ use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
 use stator_core::time::{Stamp, WallTime};
 use stator_core::types::{
     Change, Document, Edit, Head, Kind, Seen, TypeError, Update, check_tallies, member_rank,
-    member_value, rank_to_confirm, was_confirmed,
+    member_value, rank_to_confirm, was_confirmed, was_emptied,
 };
 
 use super::{BATCH_SIZE, MAX_ATTEMPTS, ROW_STEPS, TypedObject, read_rows};
@@ -252,12 +252,14 @@ impl<'a> Updater<'a> {
             .await
     }
 
-    /// Resets the expiry of an emptied collection, unless it was written since `object` was read.
+    /// Removes the expiry of an emptied collection, unless it was written since `object` was read. A refill sets its own,
+    /// except in older releases.
     async fn reset_expiry(&self, object: &TypedObject<'_>) -> Result<PutResponse, Error> {
         if !self.db.node.view().all_upgraded {
-            return expire(self.db, self.key, self.expires_at).await;
+            let bucket_expiry = self.db.expires_at(self.key.bucket(), Expiry::Default);
+            return expire(self.db, self.key, bucket_expiry).await;
         }
-        let edits = vec![Edit::Write(None, Cell::Expiry(self.expires_at))];
+        let edits = vec![Edit::Write(None, Cell::Expiry(None))];
         let change = Change { edits, keeps_rank: true, ..self.head_change(object) };
         let reply = put(self.db, self.key.clone(), change.clone()).await;
         self.retry_if_refused(self.key, &change, reply).await
@@ -288,7 +290,9 @@ impl<'a> Updater<'a> {
         // A sloppy quorum may have left a member on a single owner, and it would then expire.
         let all =
             QuorumOptions { r: Some(Level::All), mode: Some(QuorumMode::Strict), ..self.db.quorum };
-        is_empty(self.db.quorum).await && is_empty(all).await
+        // But in a bucket with a time to live, that member's writer wanted an expiry too.
+        let expects_expiry = bucket_expiry.is_some() && was_emptied(&object.reply.state, container);
+        is_empty(self.db.quorum).await && (expects_expiry || is_empty(all).await)
     }
 
     fn check_tallies(&self, change: &Change, since: WallTime) -> Result<(), TypeError> {

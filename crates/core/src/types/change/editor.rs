@@ -8,7 +8,8 @@ use crate::object::{
     Amount, Cell, ConflictRule, Container, Content, Entry, ObjectState, Sibling, Slot, Writer,
 };
 use crate::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
-use crate::types::row::{Row, counter_base, has_expired_before_counter};
+use crate::types::counter_base::{counter_base, origin};
+use crate::types::row::Row;
 use crate::types::{DEDUP_RETENTION, Document, Head, Kind, TypeError, Update, head_rank, runs};
 use crate::version::Dot;
 
@@ -83,11 +84,6 @@ impl Editor<'_, '_> {
                 matches!(entry.cell, Cell::Expiry(_))
                     && (entry.since == Stamp::default() || !has_head)
             });
-        } else if !is_last_write_wins {
-            // A renewal would turn such a sibling into the counter's base.
-            let siblings = self.state.siblings().iter();
-            let kept = siblings.filter(|sibling| !has_expired_before_counter(self.state, sibling));
-            self.state.retain_siblings(&kept.map(|sibling| sibling.dot).collect::<Vec<_>>());
         }
         self.state.drop_tombstones();
         Ok(())
@@ -168,7 +164,12 @@ impl Editor<'_, '_> {
     pub(super) fn write(&mut self, slot: &Slot, cell: Cell) -> Result<(), TypeError> {
         let (dot, is_head) = ((self.minter.next_dot)(), self.change.head_stamps.is_none());
         let mut since = self.since;
-        let base_amount = counter_base(self.state).map(|(_, base_amount)| base_amount);
+        let base = counter_base(self.state);
+        let base_amount = base.map(|base| base.amount);
+        if is_head && matches!(cell, Cell::Count(_)) {
+            let origin = origin(self.state).or_else(|| Some(base?.origin));
+            since = origin.unwrap_or(self.minter.stamp);
+        }
         let current = self.row().value_at(slot.as_ref(), base_amount);
         let has_plain =
             self.state.siblings().iter().any(|sibling| sibling.live(self.minter.wall).is_some());
@@ -196,10 +197,7 @@ impl Editor<'_, '_> {
             self.write_collection_expiry(*container);
         } else if is_head && current.is_none() && !has_plain && self.change.expires_at.is_some() {
             let dot = (self.minter.next_dot)();
-            self.add(dot, since, None, Cell::Expiry(self.change.expires_at));
-        }
-        if is_base && current.is_none() && self.state.siblings().len() > 1 {
-            self.merge_equal_siblings();
+            self.add(dot, self.since, None, Cell::Expiry(self.change.expires_at));
         }
         let cell = match (cell, current) {
             (Cell::Count(new), current) => {
@@ -250,14 +248,6 @@ impl Editor<'_, '_> {
         Ok(())
     }
 
-    /// Readers see equal siblings as one number. A new counter adds to one sibling, so the others would appear beside it.
-    fn merge_equal_siblings(&mut self) {
-        let visible = self.state.visible(self.minter.wall);
-        if let Some(dot) = visible.single_value().map(|(sibling, _)| sibling.dot) {
-            self.state.retain_siblings(&[dot]);
-        }
-    }
-
     /// Writes the expiry of a collection, if this insertion creates it.
     fn write_collection_expiry(&mut self, container: Container) {
         let is_new = Head::from_state(self.state).value != Some(Document::empty(container));
@@ -273,15 +263,18 @@ impl Editor<'_, '_> {
     }
 
     /// Replaces the expiry of a collection that the writer found empty. Another client may have refilled and renewed it
-    /// through other replicas since, so the new entry is stamped just above the writer's read, and loses to every later one.
+    /// through other replicas since, so the new entry is stamped just above the one that it replaces, and loses to that renewal.
     fn reset_emptied_expiry(&mut self, container: Option<Container>, cell: Cell) {
         let change = self.change;
-        let (Some(container), Some(seen)) = (container, &change.seen) else { return };
+        let Some(container) = container else { return };
         if !self.state.entries().iter().all(|entry| change.has_seen(entry.dot)) {
             return;
         }
-        self.state.take_entries(|entry| matches!(entry.cell, Cell::Expiry(_)));
-        let (dot, stamp) = ((self.minter.next_dot)(), seen.state.newest_stamp().next());
+        let replaced = self.state.take_entries(|entry| matches!(entry.cell, Cell::Expiry(_)));
+        // With last-write-wins, a merge drops the entries below the floor.
+        let floor = Head::from_state(self.state).floor;
+        let stamp = replaced.iter().map(|entry| entry.stamp).fold(floor, Stamp::max).next();
+        let dot = (self.minter.next_dot)();
         let since = head_rank::expiry_scope(container);
         self.state.add_entry(Entry { dot, stamp, since, slot: None, cell });
     }

@@ -600,6 +600,73 @@ fn last_removal_undoes_no_concurrent_renewal() {
     });
 }
 
+/// Runs a write on a node that is cut off.
+fn write_alone(drill: &mut Drill, node: usize, key: &ObjectKey, mutation: Mutation) {
+    let key = key.clone();
+    let write = async move |db: Db<'_>| {
+        let one = Some(Level::One);
+        let db = db.with_quorum(QuorumOptions { r: one, w: one, ..QuorumOptions::default() });
+        db.write(key, mutation, Preconditions::default()).await.map(drop)
+    };
+    drill.call(node, write).expect("the write succeeds");
+}
+
+#[test]
+fn last_removal_undoes_no_earlier_renewal_of_other_side() {
+    for bucket in ["default", "redis.0"] {
+        run_drill(3, 1, |drill| {
+            let key = key(bucket, "key");
+            drill.update(0, &key, member("a", true), Expiry::At(drill.in_seconds(600)));
+            drill.wait(1);
+            drill.split(&[2], 30);
+            drill.wait(15);
+            write_alone(drill, 2, &key, Mutation::Update(member("n", true), Expiry::Never));
+            write_alone(drill, 2, &key, Mutation::Renew(Some(drill.in_seconds(200))));
+            drill.wait(3);
+            for (name, is_inserted) in [("y", true), ("y", false), ("a", false)] {
+                drill.update(0, &key, member(name, is_inserted), Expiry::Never);
+            }
+            for expected in [r#"["n"]"#, ""] {
+                drill.wait(120);
+                assert_eq!(drill.get(1, &key).as_deref(), Ok(expected));
+            }
+        });
+    }
+}
+
+#[test]
+fn last_removal_sets_no_expiry() {
+    run_drill(3, 1, |drill| {
+        let key = key("default", "key");
+        drill.update(0, &key, member("a", true), Expiry::At(drill.in_seconds(600)));
+        drill.update(0, &key, member("a", false), Expiry::At(drill.in_seconds(5)));
+        drill.update(0, &key, member("b", true), Expiry::Never);
+        drill.wait(10);
+        assert_eq!(drill.get(1, &key).as_deref(), Ok(r#"["b"]"#));
+    });
+}
+
+#[test]
+fn context_of_delete_spares_members_that_its_replica_lacked() {
+    run_drill(3, 1, |drill| {
+        let key = key("default", "key");
+        drill.update(0, &key, member("seen", true), Expiry::Never);
+        let name = key.clone();
+        let mut context = drill.call(0, async move |db| db.get(&name).await).expect("read").context;
+        drill.wait(1);
+        drill.split(&[2], 30);
+        drill.wait(15);
+        write_alone(drill, 2, &key, Mutation::Update(member("unseen", true), Expiry::Never));
+        for pause in [3, 120] {
+            drill.wait(pause);
+            let name = key.clone();
+            let response = drill.call(0, async move |db| db.delete(name, context).await);
+            context = Some(response.expect("the delete succeeds").context);
+        }
+        assert_eq!(drill.get(1, &key).as_deref(), Ok(r#"["unseen"]"#));
+    });
+}
+
 #[test]
 fn majority_sets_no_expiry_on_member_of_other_side() {
     run_drill(3, 1, |drill| {
@@ -610,13 +677,7 @@ fn majority_sets_no_expiry_on_member_of_other_side() {
         drill.wait(1);
         drill.split(&[2], 30);
         drill.wait(15);
-        let name = key.clone();
-        let insert = async move |db: Db<'_>| {
-            let one = Some(Level::One);
-            let db = db.with_quorum(QuorumOptions { r: one, w: one, ..QuorumOptions::default() });
-            db.update(&name, &member("keep", true), Expiry::Never).await.map(drop)
-        };
-        drill.call(2, insert).expect("the update succeeds");
+        write_alone(drill, 2, &key, Mutation::Update(member("keep", true), Expiry::Never));
         drill.update(0, &key, member("x", true), Expiry::At(drill.in_seconds(5)));
         drill.wait(120);
         assert_eq!(drill.get(1, &key).as_deref(), Ok(r#"["keep","x"]"#));
