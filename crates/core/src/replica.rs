@@ -75,7 +75,7 @@ pub use streaming::MAX_STREAM_OBJECTS;
 pub use summary::summarize;
 pub use trees::snapshot::{delete_snapshot, snapshot_rows};
 pub(crate) use warmups::{
-    InMemory, cached_versions, in_memory, warm_changes, warm_keys, warm_list,
+    InMemory, cached_versions, in_memory, index_progress, warm_changes, warm_keys, warm_list,
 };
 pub use warmups::{Need, warm_objects, warm_tokens};
 pub use write::{MAX_SIBLING_BYTES, MintError, MintedWrite, Stamps, Write};

@@ -233,7 +233,7 @@ impl Shard {
                 }
                 self.run_or_park(input, env);
             }
-            Input::Resumed(input) => self.run(*input, env),
+            Input::Resumed(input) => self.resume(*input, env),
             Input::NotSent { to, message } => {
                 if !message.is_response() {
                     self.on_not_sent(message.request_id(), to, env);

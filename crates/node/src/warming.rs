@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use stator_core::protocol::store::{ReadPriority, Store, Warmup};
-use stator_store::with_priority;
+use stator_store::{with_priority, with_progress};
 use tokio::task::spawn_blocking;
 
 use crate::me::Me;
@@ -14,8 +14,10 @@ pub(crate) async fn warm(me: &Arc<Me>, store: Arc<dyn Store>, warmup: Warmup) {
         return warm_in_background(store, warmup).await;
     }
     let read = |slot: usize| {
-        let me = Arc::clone(me);
-        spawn_blocking(move || me.watchdog.readers[slot].track(|| run(&store, &warmup)))
+        let (me, watched) = (Arc::clone(me), Arc::clone(me));
+        let beat = move || watched.watchdog.readers[slot].beat();
+        let read = move || with_progress(beat, || run(&store, &warmup));
+        spawn_blocking(move || me.watchdog.readers[slot].track(read))
     };
     let _ = me.reader_slots.run(read).await;
 }

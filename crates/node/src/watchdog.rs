@@ -28,6 +28,12 @@ impl Pulse {
         self.0.store((self.0.load(Ordering::Relaxed) | 1) + 1, Ordering::Relaxed);
     }
 
+    /// Shows that the tracked work is advancing.
+    pub(crate) fn beat(&self) {
+        self.exit();
+        self.enter();
+    }
+
     pub(crate) fn track<T>(&self, work: impl FnOnce() -> T) -> T {
         self.enter();
         let result = work();
@@ -104,11 +110,7 @@ mod tests {
             watchdog.is_stalled()
         };
         assert!(!stalls(&|| ()), "idle");
-        let start_next_job = || {
-            watchdog.writer.exit();
-            watchdog.writer.enter();
-        };
-        assert!(!stalls(&start_next_job), "always busy");
+        assert!(!stalls(&|| watchdog.writer.beat()), "always busy");
         assert!(stalls(&|| ()), "the last sync hangs");
         watchdog.writer.exit();
         assert!(!stalls(&|| ()));

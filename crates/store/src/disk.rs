@@ -12,8 +12,8 @@ mod simulated;
 use std::io;
 use std::sync::Arc;
 
-pub use self::read_mode::with_priority;
 pub(crate) use self::read_mode::{read_pipelined, without_blocking};
+pub use self::read_mode::{with_priority, with_progress};
 pub(crate) use self::real::{RealDisk, thread_sync_time};
 #[cfg(test)]
 pub(crate) use self::simulated::{Fault, SimulatedDisk};

@@ -34,7 +34,7 @@ mod record;
 mod salvage;
 
 pub use directory::{OpenError, retry_while_busy};
-pub use disk::with_priority;
+pub use disk::{with_priority, with_progress};
 pub use log::Gap;
 pub use log_store::LogStore;
 pub use lsm::{FjallSettings, FjallStore, TornTail};

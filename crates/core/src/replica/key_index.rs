@@ -47,6 +47,8 @@ pub(crate) struct KeyIndexes {
     shard: u8,
     scope: IndexScope,
     indexes: BTreeMap<BucketName, Vec<KeyIndex>>,
+    /// The number of pages that were added to indexes.
+    pub(super) pages: u64,
     /// Number of indexes created since startup.
     created_count: u32,
     /// Dropped indexes, each with the range of rows still to be deleted.

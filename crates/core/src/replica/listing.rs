@@ -326,6 +326,7 @@ impl Replica {
             .partition(|(partition, _)| self.is_bucket_empty(*partition, bucket));
         let mut pages =
             read_unindexed(&self.rows(store), bucket, count, &uncovered, self.limits.index_rows)?;
+        self.key_indexes.pages += pages.len() as u64;
         pages.extend(empty.into_iter().map(|(partition, _)| (partition, RowPage::default())));
         let mut step = self.key_indexes.start_build(bucket, generation, order, partitions, now);
         for (partition, page) in pages {
@@ -441,6 +442,9 @@ pub(super) fn wants_bucket(bucket: &BucketName) -> impl Fn(&Bytes, Option<&RowSu
     }
 }
 
+/// Each large value costs a disk read, and all shards build their indexes at once. A step must still end within a request's timeout.
+const INDEX_STEP_BYTES: usize = 256 << 10;
+
 /// Reads up to `max_rows` rows for a bucket's index, from the given position in each partition.
 pub(super) fn read_unindexed(
     rows: &Rows<'_>,
@@ -449,7 +453,7 @@ pub(super) fn read_unindexed(
     uncovered: &[(Partition, Option<StoreKey>)],
     max_rows: usize,
 ) -> Result<Vec<(Partition, RowPage)>, Unreadable> {
-    let (mut pages, mut rows_left, mut bytes_left) = (Vec::new(), max_rows, PAGE_BYTES);
+    let (mut pages, mut rows_left, mut bytes_left) = (Vec::new(), max_rows, INDEX_STEP_BYTES);
     for (partition, after) in uncovered {
         if rows_left == 0 || bytes_left == 0 {
             break;

@@ -43,6 +43,8 @@ const IN_USE_TIME: Duration = Duration::from_secs(2);
 pub(super) struct MemberIndexes {
     /// Keyed by the start of the collection's member token range.
     indexes: BTreeMap<Token, MemberIndex>,
+    /// The number of pages that were added to indexes.
+    pub(super) pages: u64,
     bytes: usize,
     max_bytes: usize,
 }
@@ -143,7 +145,7 @@ fn first_in_range(ranks: &BTreeSet<Rank>, range: &ScoreRange, limit: usize) -> V
 impl MemberIndexes {
     pub(super) fn with_capacity(cache_bytes: u64) -> Self {
         let max_bytes = usize::try_from(cache_bytes).unwrap_or(usize::MAX).max(MIN_BUDGET);
-        Self { indexes: BTreeMap::new(), bytes: 0, max_bytes }
+        Self { indexes: BTreeMap::new(), pages: 0, bytes: 0, max_bytes }
     }
 
     fn take(&mut self, key: &ObjectKey) -> Option<MemberIndex> {
@@ -250,6 +252,7 @@ impl MemberIndexes {
         if let Some(unindexed) = index.unindexed.take() {
             let page = rows.read_page_bounded(&unindexed, limits.index_rows, PAGE_BYTES)?;
             is_large |= page.rows.len() >= MIN_ROWS || page.resume_after.is_some();
+            self.pages += u64::from(is_large);
             index.unindexed = page.resume_after.map(|last| unindexed.after(last.as_bytes()));
             for row in page.rows {
                 let (key, state) = row.object.map_err(|damaged| Unreadable(damaged.0))?;

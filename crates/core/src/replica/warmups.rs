@@ -86,6 +86,11 @@ pub(crate) fn cached_versions(
     replica.cache.versions(key.store_key()).map(|cached| (cached.summary.digest, cached.versions))
 }
 
+/// Changes whenever the build of an index advances, and with it the reads of a listing.
+pub(crate) const fn index_progress(replica: &Replica) -> u64 {
+    replica.key_indexes.pages + replica.member_indexes.pages
+}
+
 /// The reads of [`Replica::list`].
 pub(crate) fn warm_list(replica: &Replica, request: &ListRequest) -> Option<Warmup> {
     let (partitions, partition) = (replica.trees.partitions()?, request.partition);

@@ -20,8 +20,8 @@ use crate::protocol::request::{NewValue, Operation, Precedence, PutRequest, Requ
 use crate::protocol::store::{Keyspace, ReadPriority, Warmup};
 use crate::repair::exchange;
 use crate::replica::{
-    InMemory, Need, cached_versions, in_memory, warm_changes, warm_keys, warm_list, warm_objects,
-    warm_tokens,
+    InMemory, Need, cached_versions, in_memory, index_progress, warm_changes, warm_keys, warm_list,
+    warm_objects, warm_tokens,
 };
 use crate::step::{Env, Phase};
 use crate::time::Instant;
@@ -52,6 +52,17 @@ impl Shard {
                 }
         };
         if self.config.read_ahead && object_of(&input).map_or_else(|| may_scan(&input), needs_store)
+        {
+            self.check_store(input, env);
+        } else {
+            self.run(input, env);
+        }
+    }
+
+    /// Runs a parked input. But if another listing has advanced an index meanwhile, this one would read the next page.
+    pub(super) fn resume(&mut self, input: Input, env: &mut Env<'_>) {
+        if is_listing(&input)
+            && self.parking.resumed_index_progress() != index_progress(&self.shared.replica)
         {
             self.check_store(input, env);
         } else {
@@ -208,7 +219,10 @@ impl Shard {
                     reply: Err(RequestError::Overloaded),
                 });
             }
-            input => self.parking.park(now, input, key, warmup, env.out),
+            input => {
+                let progress = index_progress(&self.shared.replica);
+                self.parking.park(now, input, key, (warmup, progress), env.out);
+            }
         }
     }
 }
@@ -262,6 +276,18 @@ fn keeps_values(input: &Input, key: &ObjectKey, shared: &mut Shared) -> bool {
     cached_versions(&mut shared.replica, key).is_none_or(|(_, versions)| {
         !versions.siblings().iter().all(|sibling| context.covers(sibling.dot))
     })
+}
+
+const fn is_listing(input: &Input) -> bool {
+    match input {
+        Input::Client(request) => {
+            matches!(request.operation, Operation::List(_) | Operation::Keys(_))
+        }
+        Input::Peer { message, .. } => {
+            matches!(message, ShardMessage::List { .. } | ShardMessage::Keys { .. })
+        }
+        _ => false,
+    }
 }
 
 /// Whether an input that names no object may read the store.

@@ -13,7 +13,8 @@ use crate::protocol::message::ShardMessage;
 use crate::protocol::store::{ReadPriority, Warmup};
 use crate::time::{Deadline, Instant};
 
-/// The disk counts as stalled if clients' reads have been pending this long, and none has finished.
+/// The disk counts as stalled if reads of single objects have been pending this long, and none has finished. A scan may
+/// take longer on a healthy disk.
 const STALL_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug, Default)]
@@ -24,11 +25,11 @@ pub(super) struct Parking {
     last_id: u64,
     /// The inputs that must run next.
     resumed: VecDeque<Input>,
+    resumed_index_progress: u64,
     /// The number of parked inputs that a client waits for, and the size of all.
     requests: usize,
     bytes: usize,
-    /// The number of warm-ups for clients, and when one last finished or the first began.
-    client_reads: usize,
+    /// When the warm-up of an object last finished, or the first began.
     progress_at: Instant,
     /// When [`Timer::Parked`] fires next.
     timer: Option<Instant>,
@@ -39,6 +40,7 @@ struct Queue {
     key: Option<StoreKey>,
     is_for_client: bool,
     started_at: Instant,
+    index_progress: u64,
     inputs: Vec<Parked>,
 }
 
@@ -72,16 +74,21 @@ impl Parking {
     }
 
     pub(super) fn is_disk_stalled(&self, now: Instant) -> bool {
-        self.client_reads > 0 && now.since(self.progress_at) >= STALL_TIMEOUT
+        !self.by_key.is_empty() && now.since(self.progress_at) >= STALL_TIMEOUT
     }
 
-    /// Parks an input behind the others for its key, or else starts its warm-up.
+    /// The progress of the shard's indexes when the last finished warm-up began.
+    pub(super) const fn resumed_index_progress(&self) -> u64 {
+        self.resumed_index_progress
+    }
+
+    /// Parks an input behind the others for its key, or else starts its warm-up, which was chosen at that progress of the indexes.
     pub(super) fn park(
         &mut self,
         now: Instant,
         input: Input,
         key: Option<StoreKey>,
-        warmup: Warmup,
+        warmup: (Warmup, u64),
         out: &mut Effects,
     ) {
         let existing = key.as_ref().and_then(|key| self.by_key.get(key).copied());
@@ -105,19 +112,18 @@ impl Parking {
         &mut self,
         now: Instant,
         key: Option<StoreKey>,
-        warmup: Warmup,
+        (warmup, index_progress): (Warmup, u64),
         out: &mut Effects,
     ) -> u64 {
         let is_for_client = warmup.priority == ReadPriority::Client;
-        if self.client_reads == 0 {
+        if self.by_key.is_empty() {
             self.progress_at = now;
         }
-        self.client_reads += usize::from(is_for_client);
         self.last_id += 1;
         self.by_key.extend(key.clone().map(|key| (key, self.last_id)));
         self.queues.insert(
             self.last_id,
-            Queue { key, is_for_client, started_at: now, inputs: Vec::new() },
+            Queue { key, is_for_client, started_at: now, index_progress, inputs: Vec::new() },
         );
         out.push(Effect::Warm { id: WarmupId::Parked(self.last_id), warmup });
         self.last_id
@@ -134,9 +140,10 @@ impl Parking {
         let Some(queue) = self.queues.remove(&id) else { return };
         if let Some(key) = &queue.key {
             self.by_key.remove(key);
+            self.progress_at = now;
         }
+        self.resumed_index_progress = queue.index_progress;
         if queue.is_for_client {
-            (self.client_reads, self.progress_at) = (self.client_reads - 1, now);
             self.requests -= queue.inputs.len();
         }
         queue.inputs.into_iter().for_each(|parked| self.resume(now, parked));
@@ -188,9 +195,8 @@ impl Parking {
     }
 
     pub(super) fn check_invariants(&self) {
-        let for_clients = || self.queues.values().filter(|queue| queue.is_for_client);
-        assert_eq!(self.client_reads, for_clients().count());
-        assert_eq!(self.requests, for_clients().map(|queue| queue.inputs.len()).sum::<usize>());
+        let for_clients = self.queues.values().filter(|queue| queue.is_for_client);
+        assert_eq!(self.requests, for_clients.map(|queue| queue.inputs.len()).sum::<usize>());
         assert_eq!(self.bytes, self.parked().map(|parked| parked.bytes).sum::<usize>());
         for (key, id) in &self.by_key {
             assert_eq!(self.queues[id].key.as_ref(), Some(key), "a key has one queue");

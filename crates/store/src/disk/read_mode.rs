@@ -2,7 +2,7 @@
 //!
 //! The mode belongs to the thread, so that the code between a caller and its files needn't pass it on.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
 use std::ops::ControlFlow;
@@ -27,6 +27,7 @@ enum ReadMode {
 
 thread_local! {
     static MODE: Cell<ReadMode> = const { Cell::new(ReadMode::Blocking) };
+    static ON_READ: RefCell<Option<Box<dyn Fn()>>> = const { RefCell::new(None) };
 }
 
 /// Runs a function on drop, and so also after a panic.
@@ -56,6 +57,13 @@ pub fn with_priority<T>(priority: ReadPriority, read: impl FnOnce() -> T) -> T {
     read()
 }
 
+/// Runs `read`, and calls `on_read` whenever the disk has answered it. That tells a long scan from a hung disk.
+pub fn with_progress<T>(on_read: impl Fn() + 'static, read: impl FnOnce() -> T) -> T {
+    ON_READ.set(Some(Box::new(on_read)));
+    let _reset = Deferred(|| ON_READ.set(None));
+    read()
+}
+
 /// Runs `read`, whose reads fail instead of waiting for the disk. Returns whether none did.
 pub(crate) fn without_blocking(read: impl FnOnce()) -> bool {
     let mode = ReadMode::NonBlocking { has_failed: false };
@@ -72,7 +80,8 @@ pub(super) fn read(
     read_blocking: impl FnOnce(&mut [u8]) -> io::Result<()>,
 ) -> io::Result<()> {
     match MODE.get() {
-        ReadMode::Blocking => read_blocking(buffer),
+        ReadMode::Blocking => read_blocking(buffer)
+            .inspect(|()| ON_READ.with_borrow(|on_read| on_read.iter().for_each(|call| call()))),
         ReadMode::Gated(priority) => {
             read_with(Some(GATE.acquire(priority)), buffer.len(), || read_blocking(buffer))
         }
@@ -136,6 +145,16 @@ mod tests {
             ControlFlow::Continue(())
         });
         max
+    }
+
+    #[test]
+    fn each_blocking_read_reports_progress() {
+        let count = std::rc::Rc::new(Cell::new(0));
+        let (counter, read_once) = (count.clone(), || read(&mut [], |_| true, |_| Ok(())));
+        let reads = || (0..3).try_for_each(|_| read_once());
+        with_progress(move || counter.update(|count| count + 1), reads).expect("read");
+        read_once().expect("read");
+        assert_eq!(count.get(), 3);
     }
 
     #[test]

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use stator_core::membership::admin::AdminRequest;
 use stator_core::object::{Container, Metadata, ObjectKey, Value};
 use stator_core::protocol::changes::ChangesRequest;
 use stator_core::protocol::request::Operation;
 use stator_core::ring::StagedChange;
 use stator_core::types::Update;
-use stator_db::{Expiry, KeyScan, Mutation, Node};
+use stator_db::{Db, Expiry, KeyScan, Mutation, Node};
 
 use super::{Drill, SimulatedNode, add, key, run_drill_with};
 use crate::node::CHANGE_RETENTION;
@@ -176,6 +177,26 @@ fn upkeep_of_logs_indexes_and_hints_does_not_block_shards() {
         assert_no_blocking(drill, |drill| {
             drill.world.send_admin_request(owner, AdminRequest::DropBucket(bucket));
             drill.wait(60);
+        });
+    });
+}
+
+/// Each listing advances the same index, so the page that another one has waited for is no longer the next.
+#[test]
+fn concurrent_listings_do_not_block_shards() {
+    run_drill_with(COLD, Release::Current, 3, 1, |drill| {
+        drill.world.limits.replica.index_rows = 4;
+        drill.kill(&[0, 1, 2]);
+        drill.start(&[0, 1, 2]);
+        drill.wait(15);
+        keys(60).for_each(|key| drill.set(0, &key, "value", Expiry::Never));
+        let list = async |db: Db<'_>| {
+            let mut scans = [(); 6]
+                .map(|()| KeyScan::new(key("redis.0", "key").bucket().clone(), Bytes::new(), None));
+            join_all(scans.iter_mut().map(|scan| scan.next_page(&db, 100))).await
+        };
+        assert_no_blocking(drill, |drill| {
+            assert!(drill.call(0, list).iter().all(Result::is_ok));
         });
     });
 }
