@@ -165,6 +165,8 @@ pub struct Shard {
     is_connecting: bool,
     forwarded: ForwardedPuts,
     parking: Parking,
+    /// Shared by the inputs that resume together.
+    resumed_object: cold::PreloadedObject,
     strong: StrongKeys,
     unsent_responses: UnsentResponses,
     query_responses: AfterSync,
@@ -200,6 +202,7 @@ impl Shard {
             is_connecting: true,
             forwarded: ForwardedPuts::default(),
             parking: Parking::default(),
+            resumed_object: cold::PreloadedObject::new(),
             strong: StrongKeys::new(random.child("strong keys")),
             unsent_responses: UnsentResponses::default(),
             query_responses: AfterSync::default(),

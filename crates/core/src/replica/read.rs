@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 
+use super::InMemory;
 use super::cache::{CachedVersions, ObjectCache, Summary};
 use super::quarantine::Damaged;
 use super::{Replica, StoreKey, Unreadable, Write, decode_record};
@@ -124,6 +125,10 @@ impl Replica {
         encoded: &EncodedState,
     ) -> Option<ObjectDigest> {
         self.trees.locate(key)?;
+        // Hashing a large value again would take longer than reading it.
+        if self.cache.in_memory(store_key) == InMemory::Versions {
+            return self.cache.digest(store_key);
+        }
         let digest = encoded.digest();
         let outline = || Some(encoded.decode().ok()?.outline());
         self.cache.insert(store_key, key.bucket(), encoded, digest, None, outline);

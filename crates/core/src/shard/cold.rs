@@ -5,6 +5,7 @@ mod preloaded;
 use std::time::Duration;
 
 use self::preloaded::Preloaded;
+pub(super) use self::preloaded::PreloadedObject;
 use super::shared::Shared;
 use super::{Shard, partition_of};
 use crate::hints::{self, HintKey};
@@ -61,12 +62,24 @@ impl Shard {
 
     /// Runs a parked input. But if another listing has advanced an index meanwhile, this one would read the next page.
     pub(super) fn resume(&mut self, input: Input, env: &mut Env<'_>) {
+        let object = std::mem::take(&mut self.resumed_object);
         if is_listing(&input)
             && self.parking.resumed_index_progress() != index_progress(&self.shared.replica)
         {
-            self.check_store(input, env);
-        } else {
-            self.run(input, env);
+            return self.check_store(input, env);
+        }
+        // The gets of one object share a copy. They were admitted before its size was known, and may be thousands.
+        let store = Preloaded::new(env.store, object);
+        if let Some((key, Need::State)) = object_of(&input)
+            && self.parking.has_resumed()
+            && in_memory(&self.shared.replica, key) != InMemory::State
+            && !self.is_refused_anyway(&input, env.now.instant)
+        {
+            store.load(key.store_key(), Need::State);
+        }
+        self.run(input, &mut Env { now: env.now, store: &store, out: env.out });
+        if self.parking.has_resumed() {
+            self.resumed_object = store.object;
         }
     }
 
@@ -74,13 +87,13 @@ impl Shard {
         if self.is_refused_anyway(&input, env.now.instant) {
             return self.run(input, env);
         }
-        let store = Preloaded::new(env.store);
+        let store = Preloaded::new(env.store, PreloadedObject::new());
         let (key, warmup) = match object_of(&input) {
             Some((key, need))
                 if self.parking.contains(key.store_key()) || self.is_replica_of(key) =>
             {
                 let key = key.store_key();
-                let is_cold = self.parking.contains(key) || !store.load_object(key, need);
+                let is_cold = self.parking.contains(key) || !store.try_load(key, need);
                 (is_cold.then(|| key.clone()), is_cold.then(|| warm_object(key.clone(), need)))
             }
             _ => (None, self.scan_warmup(&input, &store)),

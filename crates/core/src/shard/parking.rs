@@ -182,6 +182,10 @@ impl Parking {
         self.resumed.push_back(input);
     }
 
+    pub(super) fn has_resumed(&self) -> bool {
+        !self.resumed.is_empty()
+    }
+
     pub(super) fn take_resumed(&mut self) -> Option<Input> {
         self.resumed.pop_front()
     }

@@ -1,6 +1,7 @@
 //! Remembers the reads that checked whether an input's data is in memory, so that the input needn't repeat them.
 //!
-//! It lasts for one step. A shard's later writes in that step are in its buffer, which it reads first.
+//! It lasts for one step, or for the inputs that resume together. A shard's writes meanwhile are in its buffer, which it reads
+//! first.
 
 use std::cell::{Cell, OnceCell, RefCell};
 
@@ -16,30 +17,32 @@ use crate::replica::Need;
 /// The range, row limit and byte limit of a scan.
 type PageRequest = (KeyRange, usize, usize);
 
+pub(in crate::shard) type PreloadedObject = OnceCell<(StoreKey, Option<Summarized>)>;
+
 pub(super) struct Preloaded<'a> {
     store: &'a dyn ReadStore,
-    object: OnceCell<(StoreKey, Option<Summarized>)>,
+    pub(super) object: PreloadedObject,
     pages: RefCell<Vec<(PageRequest, FilteredPage)>>,
     is_recording: Cell<bool>,
 }
 
 impl<'a> Preloaded<'a> {
-    pub(super) const fn new(store: &'a dyn ReadStore) -> Self {
-        Self {
-            store,
-            object: OnceCell::new(),
-            pages: RefCell::new(Vec::new()),
-            is_recording: Cell::new(false),
-        }
+    pub(super) const fn new(store: &'a dyn ReadStore, object: PreloadedObject) -> Self {
+        Self { store, object, pages: RefCell::new(Vec::new()), is_recording: Cell::new(false) }
     }
 
     /// Returns whether the object could be read without the disk.
-    pub(super) fn load_object(&self, key: &StoreKey, need: Need) -> bool {
-        self.store.without_blocking(&mut || {
-            if let Ok(object) = need.read(key, self.store) {
-                self.object.get_or_init(|| (key.clone(), object));
-            }
-        })
+    pub(super) fn try_load(&self, key: &StoreKey, need: Need) -> bool {
+        self.store.without_blocking(&mut || self.load(key, need))
+    }
+
+    /// Does nothing if an object is loaded already.
+    pub(super) fn load(&self, key: &StoreKey, need: Need) {
+        if self.object.get().is_none()
+            && let Ok(object) = need.read(key, self.store)
+        {
+            self.object.get_or_init(|| (key.clone(), object));
+        }
     }
 
     fn object(&self, key: &[u8]) -> Option<&Option<Summarized>> {

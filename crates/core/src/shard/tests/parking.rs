@@ -9,6 +9,7 @@ use crate::protocol::mark::Mark;
 use crate::protocol::message::{RequestId, ShardMessage};
 use crate::protocol::request::{
     ClientRequest, ClientRequestId, NewValue, Operation, Precedence, PutRequest, RequestError,
+    Response,
 };
 use crate::quorum::QuorumOptions;
 use crate::repair::exchange::tests::world::{node, object};
@@ -91,6 +92,23 @@ fn get_does_not_overtake_parked_put() {
         _ => None,
     });
     assert_eq!(order.collect::<Vec<_>>(), [1, 2]);
+}
+
+#[test]
+fn gets_that_resume_together_share_one_read() {
+    let mut node = cold_node();
+    let done = warmed(&request(&mut node, 1, get()));
+    for (id, operation) in [(2, get()), (3, Operation::Put(put())), (4, get())] {
+        assert!(request(&mut node, id, operation).is_empty());
+    }
+    let before = node.driver.disk.lookups.get();
+    let is_unwritten = step_all(&mut node, done).into_iter().filter_map(|effect| match effect {
+        Effect::Reply { reply: Ok(Response::Get(get)), .. } => Some(get.state.is_unwritten()),
+        _ => None,
+    });
+    assert_eq!(is_unwritten.collect::<Vec<_>>(), [true, true, false]);
+    assert_eq!(node.driver.disk.lookups.get() - before, 1);
+    assert!(node.driver.shard.resumed_object.get().is_none(), "a later write would outdate it");
 }
 
 #[test]
