@@ -12,6 +12,7 @@ mod simulated;
 use std::io;
 use std::sync::Arc;
 
+pub(crate) use self::gate::is_repairing;
 pub(crate) use self::read_mode::{read_pipelined, without_blocking};
 pub use self::read_mode::{with_priority, with_progress};
 pub(crate) use self::real::{RealDisk, thread_sync_time};

@@ -108,6 +108,8 @@ pub(crate) struct Engine {
     growth: AtomicU64,
     /// See [`cleaner::Cleaner::backlog_percent`].
     backlog_percent: AtomicU64,
+    /// The bytes committed since the cleaner began its current segment, and while it worked on the previous one.
+    recent_bytes: [AtomicU64; 2],
     /// False until the first commit, which may use the log's headroom.
     has_committed: AtomicBool,
     poison: Poison,
@@ -179,6 +181,8 @@ impl Engine {
         let headroom = if is_first { 0 } else { self.sizes.headroom() };
         let is_written = self.write(&mut writer, &changes, headroom)?;
         self.has_committed.fetch_or(is_written, Ordering::Relaxed);
+        let bytes: usize = batches.iter().map(Batch::bytes).sum();
+        self.recent_bytes[0].fetch_add(bytes as u64, Ordering::Relaxed);
         Ok(is_written)
     }
 

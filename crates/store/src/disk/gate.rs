@@ -27,9 +27,16 @@ const MAX_LATENCY_PERCENT: u32 = 150;
 const BASELINE_PERIOD: Duration = Duration::from_secs(30);
 /// One in this many places goes to each priority in turn, so that none starves.
 const ROUND_ROBIN_EVERY: usize = 4;
+/// Repairs count as running for this long after their last read.
+const REPAIR_GRACE: Duration = Duration::from_secs(1);
 const PRIORITIES: usize = ReadPriority::Scrub as usize + 1;
 
 pub(super) static GATE: Gate = Gate::new();
+
+/// Whether repairs, moves or the building of trees are reading the disk.
+pub(crate) fn is_repairing() -> bool {
+    GATE.state.lock().last_repair.is_some_and(|at| at.elapsed() < REPAIR_GRACE)
+}
 
 pub(super) struct Gate {
     state: Mutex<State>,
@@ -43,6 +50,7 @@ struct State {
     waiting: [VecDeque<Arc<Waiter>>; PRIORITIES],
     /// The number of waiters admitted so far.
     admitted: usize,
+    last_repair: Option<Instant>,
 }
 
 struct Waiter {
@@ -61,13 +69,22 @@ pub(super) struct Permit<'a> {
 impl Gate {
     const fn new() -> Self {
         let waiting = [const { VecDeque::new() }; PRIORITIES];
-        let state = State { in_flight: 0, limit: AdaptiveLimit::new(), waiting, admitted: 0 };
+        let state = State {
+            in_flight: 0,
+            limit: AdaptiveLimit::new(),
+            waiting,
+            admitted: 0,
+            last_repair: None,
+        };
         Self { state: Mutex::new(state), clients: AtomicUsize::new(0) }
     }
 
     /// Waits for a permit. The caller must not hold one.
     pub(super) fn acquire(&self, priority: ReadPriority) -> Permit<'_> {
         let mut state = self.state.lock();
+        if priority == ReadPriority::Repair {
+            state.last_repair = Some(Instant::now());
+        }
         if !self.try_enter(&mut state) {
             let waiter = Arc::new(Waiter { thread: thread::current(), is_admitted: false.into() });
             state.waiting[priority as usize].push_back(Arc::clone(&waiter));

@@ -22,13 +22,15 @@ const VALUES_PER_PIECE: usize = 1024;
 const BATCH_BYTES: usize = 256 * 1024;
 /// The log is cleaned once this percentage of it is known to be dead. Up to an eighth of the rest may be dead too, until a
 /// merge finds it.
-const START_PERCENT: u64 = 30;
-/// From here on, the cleaner neither rests nor waits at the gate.
-const URGENT_PERCENT: u64 = 40;
+const START_PERCENT: u64 = 25;
+/// From here on, the cleaner neither rests nor waits at the gate, as long as writes go on.
+const URGENT_PERCENT: u64 = 30;
+/// Writes count as going on if this fraction of a segment was written since the cleaner began its previous segment.
+const BUSY_SEGMENT_DIVISOR: u64 = 16;
 /// From here on, writes are slowed, so that the store stays within twice its live data.
-pub(super) const SLOWDOWN_PERCENT: u64 = 50;
+pub(super) const SLOWDOWN_PERCENT: u64 = 33;
 /// The dead segments that don't count towards the last two thresholds, since one merge can uncover several.
-const SLACK_SEGMENTS: u64 = 8;
+const SLACK_SEGMENTS: u64 = 4;
 
 #[derive(Default)]
 pub(super) struct Cleaner {
@@ -83,9 +85,12 @@ impl Cleaner {
 }
 
 impl Engine {
-    /// Whether so much of the log is dead that the cleaner must not be held back.
-    pub(super) fn is_cleaning_urgent(&self) -> bool {
+    /// Whether the cleaner must not be held back, because much of the log is dead and the store is still growing.
+    pub(crate) fn is_cleaning_urgent(&self) -> bool {
+        let written: u64 =
+            self.recent_bytes.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum();
         self.backlog_percent.load(Ordering::Relaxed) >= URGENT_PERCENT
+            && written >= self.sizes.segment / BUSY_SEGMENT_DIVISOR
     }
 
     /// Cleans one piece of a segment, and frees the segment after the last. Returns whether there was one to clean.
@@ -100,6 +105,8 @@ impl Engine {
             Some(position) => position,
             None if let Some(segment) = cleaner.next_segment(state, force) => {
                 values.clear();
+                let [current, previous] = &self.recent_bytes;
+                previous.store(current.swap(0, Ordering::Relaxed), Ordering::Relaxed);
                 Position { segment, offset: 0 }
             }
             None => return Ok(false),

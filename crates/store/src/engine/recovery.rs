@@ -84,6 +84,7 @@ impl Engine {
             last_unpacked: OnceLock::new(),
             growth: growth.into(),
             backlog_percent: AtomicU64::new(0),
+            recent_bytes: Default::default(),
             has_committed: AtomicBool::new(false),
             poison: Poison::default(),
             throttle: OnceLock::new(),

@@ -12,6 +12,7 @@ use rustix::time::{ClockId, clock_gettime};
 use stator_core::protocol::store::{Batch, StoreError};
 
 use crate::directory::suspect;
+use crate::disk::is_repairing;
 use crate::engine::Engine;
 
 /// How often an idle thread polls for work.
@@ -91,7 +92,16 @@ impl Threads {
                 engine.seal();
             }
             shared.state.lock().busy_since = thread_cpu_time();
-            let made_progress = engine.maintain(is_reclaiming)?;
+            // Cleaning can usually wait, and would take half of the disk.
+            let pauses_cleaner = is_repairing() && !is_reclaiming && !engine.is_cleaning_urgent();
+            // If the disk is full, the cleaner may free some space.
+            let made_progress = match pauses_cleaner
+                .then(|| Ok::<_, StoreError>(engine.flush()? | engine.merge(false)?))
+            {
+                Some(Ok(made_progress)) => made_progress,
+                Some(Err(error)) if engine.health().is_err() => return Err(error),
+                _ => engine.maintain(is_reclaiming)?,
+            };
             if is_reclaiming
                 && (!made_progress
                     || shared.written_bytes.load(Ordering::Relaxed) > MAX_WRITTEN_BYTES)
