@@ -42,8 +42,15 @@ pub(crate) struct PageSource<'a> {
 /// Paces the backup reads of one shard.
 #[derive(Debug, Default)]
 pub(crate) struct BackupPacer {
-    /// When the pause after the last page ends. Locked while a shard reads a page, which serializes pages.
-    resume_at: Mutex<Option<Instant>>,
+    /// Locked while a shard reads a page, which serializes pages.
+    pause: Mutex<Option<Pause>>,
+}
+
+/// The pause after the last page.
+#[derive(Clone, Copy, Debug)]
+struct Pause {
+    start: Instant,
+    end: Instant,
 }
 
 impl BackupPacer {
@@ -91,15 +98,19 @@ impl BackupPacer {
         busy: T,
     ) -> Option<T> {
         let acquire = timeout_at(deadline, async {
-            let resume_at = self.resume_at.lock().await;
-            if let Some(resume_at) = *resume_at {
-                sleep_until(resume_at).await;
+            let pause = self.pause.lock().await;
+            if let Some(pause) = *pause {
+                sleep_until(pause.end).await;
             }
-            resume_at
+            pause
         });
-        let Ok(mut resume_at) = acquire.await else { return Some(busy) };
+        let Ok(mut pause) = acquire.await else { return Some(busy) };
         let (output, shard_time) = work.await?;
-        *resume_at = Some(Instant::now() + pause_after(shard_time, headroom));
+        // The backup's own pages are no reason to slow it down.
+        let start = Instant::now();
+        let headroom =
+            pause.map_or(headroom, |last| headroom.without(shard_time, start - last.start));
+        *pause = Some(Pause { start, end: start + pause_after(shard_time, headroom) });
         Some(output)
     }
 }
@@ -132,7 +143,7 @@ mod tests {
 
     /// Submits three concurrent pages that each take `millis`. Returns their start times in milliseconds,
     /// with `None` for a refused page.
-    async fn start_times(millis: u64) -> [Option<u128>; 3] {
+    async fn start_times(millis: u64, headroom: Headroom) -> [Option<u128>; 3] {
         let (pacer, arrived_at) = (BackupPacer::default(), Instant::now());
         let page = async || {
             let work = async {
@@ -142,7 +153,7 @@ mod tests {
                 Some((Some(started_at), duration))
             };
             pacer
-                .run_paced(work, arrived_at + MAX_PAGE_WAIT, Headroom::NONE, None)
+                .run_paced(work, arrived_at + MAX_PAGE_WAIT, headroom, None)
                 .await
                 .expect("a response")
         };
@@ -161,9 +172,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn own_pages_do_not_lengthen_the_pause() {
+        let half = Headroom::from_busy_time(Duration::from_millis(250), Duration::from_secs(1));
+        assert_eq!(start_times(5, half).await, [0, 16, 23].map(Some));
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn pages_are_serialized_with_pauses_and_bounded_wait() {
-        assert_eq!(start_times(1).await, [0, 16, 32].map(Some));
-        assert_eq!(start_times(50).await, [0, 70, 140].map(Some));
-        assert_eq!(start_times(3_000).await, [Some(0), None, None]);
+        assert_eq!(start_times(1, Headroom::NONE).await, [0, 16, 32].map(Some));
+        assert_eq!(start_times(50, Headroom::NONE).await, [0, 70, 140].map(Some));
+        assert_eq!(start_times(3_000, Headroom::NONE).await, [Some(0), None, None]);
     }
 }

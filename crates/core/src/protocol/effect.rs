@@ -88,6 +88,13 @@ impl Headroom {
         Self { percent: 100 - used.min(100) as u8 }
     }
 
+    /// The headroom that there would be without some work that took `busy` of `elapsed`. If there is none, that is unknown.
+    #[must_use]
+    pub fn without(self, busy: Duration, elapsed: Duration) -> Self {
+        let used = 100 - Self::from_busy_time(busy, elapsed).percent;
+        if self == Self::NONE { self } else { Self { percent: (self.percent + used).min(100) } }
+    }
+
     /// Scales `amount` by this fraction.
     pub const fn scale(self, amount: u64) -> u64 {
         (amount as u128 * self.percent as u128 / 100) as u64
