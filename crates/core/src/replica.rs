@@ -341,7 +341,7 @@ impl Replica {
             entry = self.changes.append(self.now, write, &mut batch);
         }
         if let Some(after) = after {
-            self.mark_written(key, before, after);
+            self.mark_written(key, before, after, batch.summary.as_ref());
         }
         if key.is_member() {
             self.member_indexes.on_write(

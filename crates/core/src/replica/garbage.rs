@@ -53,12 +53,20 @@ pub struct Decision<'a> {
 impl Replica {
     /// Schedules expiry and collection for a state that is being written.
     #[inline]
-    pub(super) fn mark_written(&mut self, key: &ObjectKey, before: &OldState, after: NewState<'_>) {
+    pub(super) fn mark_written(
+        &mut self,
+        key: &ObjectKey,
+        before: &OldState,
+        after: NewState<'_>,
+        summary: Option<&RowSummary>,
+    ) {
         let was_typed =
             matches!(before, OldState::State(old) if ObjectState::is_typed(old.as_bytes()));
-        if was_typed
-            || ObjectState::is_permanent(after.encoded.as_bytes(), PRUNE_THRESHOLD) != Ok(true)
-        {
+        let is_permanent = || {
+            summary.is_some_and(|summary| summary.due() == Due::Never)
+                || ObjectState::is_permanent(after.encoded.as_bytes(), PRUNE_THRESHOLD) == Ok(true)
+        };
+        if was_typed || !is_permanent() {
             self.mark_decoded(key, before, after);
         }
     }

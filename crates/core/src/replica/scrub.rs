@@ -25,7 +25,7 @@ use crate::token::Partition;
 /// Maximum number of objects read per step.
 const MAX_ROWS_PER_STEP: usize = 256;
 /// A partition skips a turn that comes within this fraction of the interval after its last scrub.
-const MIN_GAP_DIVISOR: u128 = 16;
+const MIN_GAP_DIVISOR: u64 = 16;
 
 /// The rows that the scrub reads next.
 #[derive(Clone, Debug)]
@@ -161,15 +161,25 @@ impl Scrub {
         let last_scrubbed =
             |partition: &Partition| self.finished_at.get(partition).copied().unwrap_or_default();
         // The turns are spread over the interval by the wall clock, so a restart doesn't begin the cycle again.
+        let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+        let period = millis(interval).max(1);
+        let (phase, uptime) =
+            (now.wall.as_millis() % period, millis(now.instant.since(Instant::default())));
         let is_due = |partition: &&Partition| {
-            let period = interval.as_millis().max(1);
-            let turn = period * u128::from(partition.get()) / u128::from(count.get());
-            let since_turn = (u128::from(now.wall.as_millis()) + period - turn) % period;
-            let has_finished = self.finished_at.contains_key(*partition);
-            let gap = if has_finished { period / MIN_GAP_DIVISOR } else { 0 };
-            interval.is_zero()
-                || self.distrusts_snapshots && !has_finished
-                || since_turn + gap < now.instant.since(last_scrubbed(partition)).as_millis()
+            let turn = (u128::from(period) * u128::from(partition.get())) >> count.get().ilog2();
+            let since_turn =
+                phase.checked_sub(turn as u64).unwrap_or_else(|| period - turn as u64 + phase);
+            // This runs for each partition in each tick, so the lookup comes last.
+            if interval.is_zero() || since_turn >= uptime && !self.distrusts_snapshots {
+                return interval.is_zero();
+            }
+            match self.finished_at.get(*partition) {
+                None => true,
+                Some(at) => {
+                    since_turn.saturating_add(period / MIN_GAP_DIVISOR)
+                        < millis(now.instant.since(*at))
+                }
+            }
         };
         let owned = || trees.owned().iter();
         // Pick the least recently scrubbed partition, so that none starves if a full cycle takes longer than

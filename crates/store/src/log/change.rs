@@ -121,12 +121,19 @@ impl Packed {
     }
 
     fn may_compress(&self) -> bool {
-        let stride = self.payload.len() / SAMPLE_BYTES;
-        let mut seen = [0_u64; 4];
-        for byte in self.payload.iter().step_by(stride.max(1)).take(SAMPLE_BYTES) {
-            seen[usize::from(byte >> 6)] |= 1 << (byte & 63);
+        const RUNS: usize = 4;
+        let mut seen = [0_u8; 256];
+        for run in 0..RUNS {
+            let from_middle = &self.payload[self.payload.len() / (2 * RUNS) * (2 * run + 1)..];
+            let Some(bytes) = from_middle.first_chunk::<{ SAMPLE_BYTES / RUNS }>() else {
+                return true;
+            };
+            for byte in bytes {
+                seen[usize::from(*byte)] = 1;
+            }
         }
-        seen.iter().map(|bits| bits.count_ones()).sum::<u32>() <= MAX_DISTINCT_BYTES
+        // The sum is at most the size of the sample.
+        u32::from(seen.into_iter().fold(0, u8::wrapping_add)) <= MAX_DISTINCT_BYTES
     }
 
     fn compress(&mut self) {

@@ -44,14 +44,18 @@ impl Ops {
 
     #[inline]
     fn push(&mut self, op: WriteOp) {
-        *self = match std::mem::take(self) {
-            Self::Many(ops) if ops.capacity() == 0 => Self::One(op),
-            Self::One(first) => Self::Many(vec![first, op]),
-            Self::Many(mut ops) => {
-                ops.push(op);
-                Self::Many(ops)
-            }
-        };
+        match self {
+            Self::Many(ops) if ops.capacity() == 0 => *self = Self::One(op),
+            Self::Many(ops) => ops.push(op),
+            Self::One(_) => self.spill(op),
+        }
+    }
+
+    #[inline(never)]
+    fn spill(&mut self, second: WriteOp) {
+        if let Self::One(first) = std::mem::take(self) {
+            *self = Self::Many(vec![first, second]);
+        }
     }
 }
 
