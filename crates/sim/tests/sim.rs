@@ -404,6 +404,12 @@ fn abandoned_sessions_are_freed_after_all_faults() {
 }
 
 #[test]
+fn full_disk_queue_is_no_reason_for_hints_in_other_zones() {
+    let sweep = Sweep { seeds: 200..201, minutes: 1, nodes: None, life: Life::All };
+    sweep.run(|report| assert_eq!(report.violations, []));
+}
+
+#[test]
 fn stamps_restart_after_a_clock_is_corrected_between_typed_writes() {
     let sweep = Sweep { seeds: 198..199, minutes: 1, nodes: None, life: Life::All };
     sweep.run(|report| assert_eq!(report.violations, []));

@@ -7,6 +7,7 @@ use std::time::Duration;
 use self::preloaded::Preloaded;
 pub(super) use self::preloaded::PreloadedObject;
 use super::shared::Shared;
+use super::witness::RefusalCause;
 use super::{Shard, partition_of};
 use crate::hints::{self, HintKey};
 use crate::identity::NodeId;
@@ -225,7 +226,9 @@ impl Shard {
             _ => is_full,
         };
         match input {
-            Input::Peer { from, message } if is_refused => self.refuse(from, &message, env),
+            Input::Peer { from, message } if is_refused => {
+                self.refuse(from, &message, RefusalCause::Overloaded, env)
+            }
             Input::Client(request) if is_refused => {
                 env.out.push(Effect::Reply {
                     request: request.id,
@@ -241,7 +244,8 @@ impl Shard {
 }
 
 /// The object that an input names, and how much of it the input usually reads.
-#[inline]
+#[expect(clippy::inline_always, reason = "it runs for every request and message")]
+#[inline(always)]
 fn object_of(input: &Input) -> Option<(&ObjectKey, Need)> {
     let for_put = |put: &PutRequest| match put.value {
         NewValue::Typed(_) => Need::State,

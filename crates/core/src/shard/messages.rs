@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::requests::ForwardedPut;
 use super::rounds::on_round_reported;
-use super::witness::ReportCheck;
+use super::witness::{RefusalCause, ReportCheck};
 use crate::coordinator::forwarded::Admission;
 use crate::identity::NodeId;
 use crate::peers::RequestKind;
@@ -47,7 +47,7 @@ impl Shard {
         }
         self.check_peer_ring(from, &message, env.out);
         if !self.witness.is_open() && !message.is_probe() {
-            return self.refuse(from, &message, env);
+            return self.refuse(from, &message, RefusalCause::Starting, env);
         }
         if self.try_complete_delivery(from, &message, env) {
             return;
@@ -217,7 +217,13 @@ impl Shard {
     }
 
     /// Refuses a request before it has started.
-    pub(super) fn refuse(&mut self, from: NodeId, message: &ShardMessage, env: &mut Env<'_>) {
+    pub(super) fn refuse(
+        &mut self,
+        from: NodeId,
+        message: &ShardMessage,
+        cause: RefusalCause,
+        env: &mut Env<'_>,
+    ) {
         // Record the refused write for deduplication. The sender will have another node mint it, so a
         // duplicate must not be minted here later.
         if let ShardMessage::ForwardPut { request, .. }
@@ -226,12 +232,13 @@ impl Shard {
         {
             return;
         }
-        if let Some(message) = witness::refusal(message) {
+        if let Some(message) = witness::refusal(message, cause) {
             env.out.push(Effect::Send { to: from, message });
         }
     }
 
     /// Fetches a peer's ring if it is newer than this node's (safety rule 16).
+    #[inline]
     pub(super) fn check_peer_ring(&self, from: NodeId, message: &ShardMessage, out: &mut Effects) {
         let ours = self.shared.view.ring_version();
         if let Some(version) = message.sender_ring().filter(|theirs| *theirs > ours) {

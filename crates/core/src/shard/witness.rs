@@ -315,13 +315,25 @@ impl PeerMarks {
     }
 }
 
-/// The response to a peer's request while the gate is closed or too many wait for the disk, which makes the peer retry or use another node.
-/// `None` means no response, which has the same effect.
-pub(super) fn refusal(message: &ShardMessage) -> Option<ShardMessage> {
+/// Why a shard refuses a peer's request without starting it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RefusalCause {
+    /// The gate is closed.
+    Starting,
+    /// Too many requests wait for the disk.
+    Overloaded,
+}
+
+/// The response that makes a peer retry or use another node. `None` means no response, which has the same
+/// effect.
+pub(super) fn refusal(message: &ShardMessage, cause: RefusalCause) -> Option<ShardMessage> {
     let round = CollectRound::default();
-    // Older releases, which send no deadline, would pass `Expired` on to their client.
-    let error =
-        |has_deadline| if has_deadline { RequestError::Expired } else { RequestError::Overloaded };
+    // `Expired` makes the sender treat this node as slow, and so place its hints in any zone. Older releases,
+    // which send no deadline, would pass it on to their client.
+    let error = |has_deadline| match cause {
+        RefusalCause::Starting if has_deadline => RequestError::Expired,
+        _ => RequestError::Overloaded,
+    };
     Some(match *message {
         ShardMessage::Replicate { request, .. } => {
             let (stage, mark) = (Err(ReplicateRefusal::Overloaded), Mark::default());

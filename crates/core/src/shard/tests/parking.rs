@@ -7,6 +7,7 @@ use crate::identity::BootNumber;
 use crate::protocol::effect::{Effect, Input, Timer};
 use crate::protocol::mark::Mark;
 use crate::protocol::message::{RequestId, ShardMessage};
+use crate::protocol::probe::ProcessTime;
 use crate::protocol::request::{
     ClientRequest, ClientRequestId, NewValue, Operation, Precedence, PutRequest, RequestError,
     Response,
@@ -147,7 +148,13 @@ fn parked_requests_count_against_the_limit() {
     let mut node = cold_node();
     let refusals: Vec<_> = (0..5).map(|id| refusal(&request(&mut node, id, get()))).collect();
     assert_eq!(refusals, [None, None, None, None, Some(RequestError::Overloaded)]);
-    assert_eq!(refusal(&node.step(forwarded_put())), Some(RequestError::Overloaded));
+    // `Expired` would make the sender treat this node as slow.
+    let (request, ring) = (RequestId::new(0, 7), RingVersion::NONE);
+    let (from, expires) = (self::node(2), Some(ProcessTime::default()));
+    let message =
+        ShardMessage::ForwardPut { request, ring, body: put(), remaining: TIMEOUT, expires };
+    let effects = node.step(Input::Peer { from, message });
+    assert_eq!(refusal(&effects), Some(RequestError::Overloaded));
     node.driver.shard.check_invariants();
 }
 
