@@ -84,6 +84,18 @@ impl Engine {
         no_space_error.filter(|_| !made_progress).map_or(Ok(made_progress), Err)
     }
 
+    /// Like [`Self::maintain`], but postpones cleaning if it can wait, since it would take half of the disk.
+    pub(crate) fn maintain_beside_repairs(&self) -> Result<bool, StoreError> {
+        if self.is_cleaning_urgent() {
+            return self.maintain(false);
+        }
+        match self.flush().and_then(|has_flushed| Ok(has_flushed | self.merge(false)?)) {
+            // The disk is full, and the cleaner may free some space.
+            Err(_) if self.health().is_ok() => self.maintain(false),
+            result => result,
+        }
+    }
+
     /// Whether maintenance is so far behind that it should not be throttled.
     fn has_backlog(&self) -> bool {
         self.sealed_count() > MAX_SEALED_MEMTABLES / 4

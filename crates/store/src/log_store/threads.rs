@@ -92,15 +92,10 @@ impl Threads {
                 engine.seal();
             }
             shared.state.lock().busy_since = thread_cpu_time();
-            // Cleaning can usually wait, and would take half of the disk.
-            let pauses_cleaner = is_repairing() && !is_reclaiming && !engine.is_cleaning_urgent();
-            // If the disk is full, the cleaner may free some space.
-            let made_progress = match pauses_cleaner
-                .then(|| Ok::<_, StoreError>(engine.flush()? | engine.merge(false)?))
-            {
-                Some(Ok(made_progress)) => made_progress,
-                Some(Err(error)) if engine.health().is_err() => return Err(error),
-                _ => engine.maintain(is_reclaiming)?,
+            let made_progress = if is_repairing() && !is_reclaiming {
+                engine.maintain_beside_repairs()?
+            } else {
+                engine.maintain(is_reclaiming)?
             };
             if is_reclaiming
                 && (!made_progress

@@ -133,8 +133,11 @@ fn writes_are_slowed_only_while_most_of_the_log_is_dead() {
     while engine.flush().expect("flushed") || engine.merge(true).expect("merged") {}
     assert!(engine.write_delay(|| 1 << 20) > engine.write_delay(|| 1 << 10));
     assert!(engine.is_cleaning_urgent());
-    (0..4).for_each(|_| assert!(engine.clean(false).expect("cleaned")));
+    assert_eq!(engine.maintain_beside_repairs(), Ok(true), "urgent cleaning goes on");
+    (0..3).for_each(|_| assert!(engine.clean(false).expect("cleaned")));
     assert!(engine.write_delay(|| 1).is_some() && !engine.is_cleaning_urgent(), "nobody writes");
+    while engine.maintain_beside_repairs().expect("done") {}
+    assert!(engine.write_delay(|| 1).is_some(), "other cleaning waits for repairs");
     while engine.maintain(false).expect("done") {}
     assert_eq!(engine.write_delay(|| 1 << 20), None);
 }
