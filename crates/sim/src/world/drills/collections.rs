@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use stator_core::membership::admin::AdminResult;
+use stator_core::bucket::{MutableProperties, PropertyGroup};
+use stator_core::membership::admin::{AdminRequest, AdminResult};
 use stator_core::object::{Content, ObjectKey};
 use stator_core::protocol::members::IndexResponse;
 use stator_core::protocol::request::{
@@ -632,6 +633,28 @@ fn last_removal_undoes_no_earlier_renewal_of_other_side() {
             }
         });
     }
+}
+
+#[test]
+fn refill_gets_expiry_of_bucket_while_an_owner_is_down() {
+    run_drill(3, 1, |drill| {
+        let key = key("sessions", "key");
+        let mutable =
+            MutableProperties { ttl: Some(Duration::from_mins(1)), ..MutableProperties::default() };
+        let (bucket, groups) = (key.bucket().clone(), vec![PropertyGroup::Ttl]);
+        let create = AdminRequest::SetBucket { bucket, n: None, conflicts: None, mutable, groups };
+        drill.world.send_admin_request(0, create);
+        drill.wait(5);
+        drill.update(0, &key, member("a", true), Expiry::Default);
+        drill.update(0, &key, member("a", false), Expiry::Default);
+        drill.kill(&[2]);
+        drill.wait(15);
+        drill.update(0, &key, member("b", true), Expiry::Default);
+        for expected in [r#"["b"]"#, ""] {
+            drill.wait(50);
+            assert_eq!(drill.get(1, &key).as_deref(), Ok(expected));
+        }
+    });
 }
 
 #[test]
