@@ -134,22 +134,23 @@ impl ObjectState {
         }
     }
 
-    /// Whether an encoded state is a single value without an expiry, and has at most `max_vector` vector
-    /// entries. This detects the common case without decoding.
+    /// The length of the vector, if an encoded state is a single value without an expiry. This detects the
+    /// common case without decoding.
     #[inline]
-    pub fn is_permanent(encoded: &[u8], max_vector: usize) -> Result<bool, DecodeError> {
+    pub fn permanent_vector_len(encoded: &[u8]) -> Result<Option<usize>, DecodeError> {
         if StrongState::is_encoded(encoded) {
-            return StrongState::is_permanent(encoded);
+            return Ok(StrongState::is_permanent(encoded)?.then_some(1));
         }
         let mut reader = Reader::new(encoded);
-        if reader.byte()? != FORMAT
-            || skip_rule_and_vector(&mut reader)? > max_vector
-            || reader.count(18)? != 1
-        {
-            return Ok(false);
+        if reader.byte()? != FORMAT {
+            return Ok(None);
+        }
+        let vector_len = skip_rule_and_vector(&mut reader)?;
+        if reader.count(18)? != 1 {
+            return Ok(None);
         }
         skip_dot_and_stamp(&mut reader)?;
-        Ok(reader.byte()? == 1 && reader.number()? == 0)
+        Ok((reader.byte()? == 1 && reader.number()? == 0).then_some(vector_len))
     }
 
     /// The number of entries in an encoded state's vector.

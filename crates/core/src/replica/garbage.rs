@@ -11,11 +11,12 @@ use super::marks::{Extent, PassStep};
 use super::members::Members;
 use super::read::OldState;
 use super::rows::Rows;
+use super::summary::permanent_vector_len;
 use super::{NewState, Replica};
 use crate::encoded::EncodedState;
 use crate::identity::ActorId;
 use crate::object::{Content, ObjectKey, ObjectState};
-use crate::protocol::collect::{Candidate, CollectRound, DropCounts, PRUNE_THRESHOLD};
+use crate::protocol::collect::{Candidate, CollectRound, DropCounts};
 use crate::protocol::effect::{Effects, Ticket};
 use crate::protocol::store::{Due, ReadStore, RowSummary};
 use crate::time::WallTime;
@@ -64,7 +65,7 @@ impl Replica {
             matches!(before, OldState::State(old) if ObjectState::is_typed(old.as_bytes()));
         let is_permanent = || {
             summary.is_some_and(|summary| summary.due() == Due::Never)
-                || ObjectState::is_permanent(after.encoded.as_bytes(), PRUNE_THRESHOLD) == Ok(true)
+                || permanent_vector_len(after.encoded).is_some()
         };
         if was_typed || !is_permanent() {
             self.mark_decoded(key, before, after);

@@ -32,19 +32,29 @@ pub(super) fn summarize_state(
         return None;
     }
     let bytes = encoded.as_bytes();
-    let due = match decoded {
-        _ if ObjectState::is_permanent(bytes, PRUNE_THRESHOLD).ok()? => Due::Never,
-        Some(state) => due(key, encoded, state)?,
-        None => due(key, encoded, &encoded.decode().ok()?)?,
+    let (due, vector_len) = if let Some(vector_len) = permanent_vector_len(encoded) {
+        (Due::Never, vector_len)
+    } else {
+        let due = match decoded {
+            Some(state) => due(key, encoded, state)?,
+            None => due(key, encoded, &encoded.decode().ok()?)?,
+        };
+        (due, ObjectState::encoded_vector_len(bytes).ok()?)
     };
-    let vector_len = ObjectState::encoded_vector_len(bytes).ok()?.try_into().ok()?;
     Some(RowSummary::new(
         digest,
         bytes.len().try_into().ok()?,
         values.try_into().ok()?,
-        vector_len,
+        vector_len.try_into().ok()?,
         due,
     ))
+}
+
+/// The length of the vector, if the state will never need expiry or collection.
+#[inline]
+pub(super) fn permanent_vector_len(encoded: &EncodedState) -> Option<usize> {
+    let vector_len = ObjectState::permanent_vector_len(encoded.as_bytes()).ok()??;
+    (vector_len <= PRUNE_THRESHOLD).then_some(vector_len)
 }
 
 /// Returns `None` for a plain row that a summary can't describe, such as a tombstone, whose age the scrub reports.

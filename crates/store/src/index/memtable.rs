@@ -177,8 +177,12 @@ fn to_entry(location: Location, change: &Change) -> (Bytes, Entry) {
         Content::Plain(value) if !change.is_large() => Some(&value[..]),
         _ => None,
     };
-    let prefix = [keyspaces::number(change.keyspace)];
-    let buffer = [&prefix[..], &change.key, inline_value.unwrap_or_default()].concat();
+    let mut buffer = Vec::with_capacity(1 + change.key.len() + inline_value.map_or(0, <[u8]>::len));
+    buffer.push(keyspaces::number(change.keyspace));
+    buffer.extend_from_slice(&change.key);
+    if let Some(value) = inline_value {
+        buffer.extend_from_slice(value);
+    }
     let mut buffer = Bytes::from(buffer.into_boxed_slice());
     let entry = match &change.content {
         Content::Deleted => Entry::Deleted,

@@ -81,10 +81,9 @@ pub(super) fn write_frame(
     // Collect the bytes first, since checksumming many short slices is mostly overhead.
     let mut checksum_input = Vec::with_capacity(FRAME_HEADER_BYTES + offsets.len() * 64);
     checksum_input.extend_from_slice(&buffer[8..FRAME_HEADER_BYTES]);
-    for offset in &offsets {
-        let record = &buffer[*offset..];
-        let (key_end, _) = record_lengths(record).expect("the record was just encoded");
-        checksum_input.extend_from_slice(&record[..key_end]);
+    for (offset, change) in offsets.iter().zip(changes) {
+        let key_end = offset + RECORD_HEADER_BYTES + change.key.len();
+        checksum_input.extend_from_slice(&buffer[*offset..key_end]);
     }
     let checksum = crc32c::crc32c_append(seed, &checksum_input);
     buffer[4..8].copy_from_slice(&checksum.to_le_bytes());
@@ -98,9 +97,11 @@ fn write_record(buffer: &mut Vec<u8>, seed: u32, change: &Change) -> usize {
         Content::Plain(_) => PUT,
         Content::Packed(_) => PACKED,
     };
-    buffer.extend_from_slice(&[0, 0, 0, 0, kind, keyspaces::number(change.keyspace)]);
-    buffer.extend_from_slice(&(change.key.len() as u16).to_le_bytes());
-    buffer.extend_from_slice(&(value_len(change) as u32).to_le_bytes());
+    let mut header = [0; RECORD_HEADER_BYTES];
+    header[4..6].copy_from_slice(&[kind, keyspaces::number(change.keyspace)]);
+    header[6..8].copy_from_slice(&(change.key.len() as u16).to_le_bytes());
+    header[8..].copy_from_slice(&(value_len(change) as u32).to_le_bytes());
+    buffer.extend_from_slice(&header);
     buffer.extend_from_slice(&change.key);
     match &change.content {
         Content::Deleted => {}

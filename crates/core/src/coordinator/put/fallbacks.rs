@@ -1,7 +1,5 @@
 //! Assigns fallbacks to the unavailable primaries of a put (the paper, 4.6; rule 8, quorums).
 
-use std::collections::BTreeMap;
-
 use crate::collections::Nodes;
 use crate::identity::NodeId;
 
@@ -32,10 +30,8 @@ pub(super) struct Fallbacks {
     primaries: Nodes,
     /// Unassigned fallbacks, in order of preference.
     unassigned: Vec<NodeId>,
-    /// The owner assigned to each contacted fallback, whether or not it has accepted the hint.
-    owners: BTreeMap<NodeId, NodeId>,
-    /// The most recently assigned fallback of each owner.
-    current: BTreeMap<NodeId, NodeId>,
+    /// The contacted fallbacks, oldest first, whether or not they have accepted the hint.
+    assigned: Vec<Fallback>,
 }
 
 impl Fallbacks {
@@ -45,21 +41,8 @@ impl Fallbacks {
         fallbacks: Vec<NodeId>,
         minter: Option<Fallback>,
     ) -> Self {
-        let mut fallbacks = Self {
-            primaries: Nodes::from_slice(primaries),
-            unassigned: fallbacks,
-            owners: BTreeMap::new(),
-            current: BTreeMap::new(),
-        };
-        if let Some(minter) = minter {
-            fallbacks.assign(minter);
-        }
-        fallbacks
-    }
-
-    fn assign(&mut self, Fallback { node, owner }: Fallback) {
-        self.owners.insert(node, owner);
-        self.current.insert(owner, node);
+        let assigned = minter.map_or_else(Vec::new, |minter| vec![minter]);
+        Self { primaries: Nodes::from_slice(primaries), unassigned: fallbacks, assigned }
     }
 
     /// Assigns the next fallback for `node`, which is a primary or a primary's fallback. Returns `None` if
@@ -74,7 +57,8 @@ impl Fallbacks {
         }
         let is_primary = self.primaries.contains(&node);
         let owner = if is_primary { node } else { self.owner_of(node)? };
-        if self.current.get(&owner).is_some_and(|&current| current != node) {
+        let current = self.assigned.iter().rfind(|assigned| assigned.owner == owner);
+        if current.is_some_and(|current| current.node != node) {
             return None;
         }
         let ratings =
@@ -82,14 +66,14 @@ impl Fallbacks {
         let (_, index) =
             ratings.zip(0..).filter(|(rating, _)| *rating != Suitability::Unsuitable).min()?;
         let next = Fallback { node: self.unassigned.remove(index), owner };
-        self.assign(next);
+        self.assigned.push(next);
         Some(next)
     }
 
     /// The primary to which a fallback was assigned, even if it has since been replaced. `None` for
     /// primaries.
     pub(super) fn owner_of(&self, fallback: NodeId) -> Option<NodeId> {
-        self.owners.get(&fallback).copied()
+        Some(self.assigned.iter().rfind(|assigned| assigned.node == fallback)?.owner)
     }
 
     pub(super) fn primaries(&self) -> &[NodeId] {

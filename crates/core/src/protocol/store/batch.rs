@@ -98,6 +98,7 @@ impl Batch {
         Self { ops: Ops::Many(Vec::with_capacity(ops)), freed_bytes: 0, summary: None }
     }
 
+    #[inline]
     pub fn put(&mut self, keyspace: Keyspace, key: Bytes, value: Bytes) {
         self.ops.push(WriteOp::Put { keyspace, key, value });
     }

@@ -74,6 +74,7 @@ impl RowSummary {
         }
     }
 
+    #[inline]
     pub fn encode(&self) -> [u8; Self::ENCODED_BYTES] {
         let mut encoded = [0; Self::ENCODED_BYTES];
         let mut out = &mut encoded[..];
