@@ -148,6 +148,8 @@ impl Probes {
     }
 
     /// Whether a peer is slow, and its round trip in microseconds; 0 if that is unknown.
+    #[expect(clippy::inline_always, reason = "every read ranks each of its replicas")]
+    #[inline(always)]
     pub(super) fn status(&self, peer: NodeId) -> (bool, u64) {
         self.0
             .get(peer)

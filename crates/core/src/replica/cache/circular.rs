@@ -127,7 +127,7 @@ impl CircularLog {
     /// The size of a row's state. Doesn't count as a use.
     #[inline]
     pub(super) fn state_len(&self, hash: u64, key: &[u8]) -> Option<u32> {
-        Some(self.header(self.find(hash, key)?).len)
+        Some(self.read_u32(self.find(hash, key)? + STATE_LEN_OFFSET) as u32)
     }
 
     /// Writes a row, reusing the key's previous slot if it fits. Rows larger than an eighth of the capacity
@@ -233,6 +233,7 @@ impl CircularLog {
         self.head += size;
     }
 
+    #[inline]
     fn header(&self, row: usize) -> Header {
         let digest = field(&self.bytes, row + DIGEST_OFFSET);
         let sum = field(&self.bytes, row + SUM_OFFSET);
@@ -295,6 +296,7 @@ fn key_at(bytes: &[u8], row: usize) -> &[u8] {
     &bytes[row + HEADER_LEN..][..usize::from(len)]
 }
 
+#[inline]
 fn has_key(bytes: &[u8], row: usize, key: &[u8]) -> bool {
     key_at(bytes, row) == key
 }
