@@ -34,6 +34,7 @@ pub(crate) const SETTINGS: &[SettingSpec] = &[
     SettingSpec { name: "join", default: "" },
     SettingSpec { name: "advertise", default: "" },
     SettingSpec { name: "zone", default: "default" },
+    SettingSpec { name: "region", default: "" },
     SettingSpec { name: "weight", default: "100" },
     SettingSpec { name: "peer", default: "127.0.0.1:7410" },
     SettingSpec { name: "http", default: "127.0.0.1:7411" },

@@ -13,6 +13,8 @@ use stator_client::{
 };
 
 pub(crate) use self::probe::choose;
+use stator_core::quorum::Level;
+
 use crate::cli::{Certificates, Connection, Endpoints};
 use crate::config::{admin_token_from_env, client_key_from_env};
 use crate::failure::Failure;
@@ -65,6 +67,20 @@ impl Connection {
         let endpoints = self.endpoints().await?.into_iter();
         self.resolved = endpoints
             .map(|endpoint| endpoint.signed_in(credentials.clone()))
+            .collect::<Vec<_>>()
+            .into();
+        Ok(())
+    }
+
+    /// Makes the writes of all later clients wait for this many regions, if a number is given.
+    pub(crate) async fn set_region_confirms(
+        &mut self,
+        regions: Option<Level>,
+    ) -> Result<(), Failure> {
+        let Some(regions) = regions else { return Ok(()) };
+        let endpoints = self.endpoints().await?.into_iter();
+        self.resolved = endpoints
+            .map(|endpoint| endpoint.with_region_confirms(regions))
             .collect::<Vec<_>>()
             .into();
         Ok(())

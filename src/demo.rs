@@ -3,11 +3,14 @@
 //! Each step verifies the behaviour that it demonstrates. The nodes never outlive the demo, however it exits.
 
 mod cart;
+mod dialler;
 mod failures;
 mod growth;
+mod link;
 mod narrator;
 mod ports;
 mod processes;
+mod regions;
 mod ring;
 mod steps;
 mod wait;
@@ -19,6 +22,7 @@ use stator_client::Client;
 use tempfile::TempDir;
 
 use crate::cli::DemoArgs;
+use crate::demo::link::Link;
 use crate::demo::narrator::Narrator;
 use crate::demo::ports::NodePorts;
 use crate::demo::processes::Cluster;
@@ -74,14 +78,22 @@ impl DataDir {
 pub(crate) async fn run(args: DemoArgs) -> CommandResult {
     let mut signals = StopSignals::listen()?;
     let data = DataDir::create(&args)?;
-    let founders = data.node_count(args.nodes)?;
-    // The last node joins later.
-    let ports: Vec<NodePorts> =
-        (1..=founders + 1).map(|number| NodePorts::new(args.base_port, number)).collect();
+    let node = |number| NodePorts::new(args.base_port, number);
+    let ports: Vec<NodePorts> = if args.regions {
+        (1..)
+            .zip(regions::REGIONS)
+            .map(|(number, region)| NodePorts { region: Some(region), ..node(number) })
+            .collect()
+    } else {
+        (1..=data.node_count(args.nodes)? + 1).map(node).collect()
+    };
     ports::check_free(&ports)?;
-    let mut cluster = Cluster::start(data.path(), &ports[..usize::from(founders)])?;
+    let link = if args.regions { Some(Link::start(data.path(), &ports).await?) } else { None };
+    // Without regions, the last node joins later.
+    let founders = &ports[..ports.len() - usize::from(!args.regions)];
+    let mut cluster = Cluster::start(data.path(), founders)?;
     let result = tokio::select! {
-        result = run_tour(&args, &ports, &mut cluster) => result,
+        result = run_tour(&args, &ports, link.as_ref(), &mut cluster) => result,
         signal = signals.next() => if args.exit {
             Err(Failure::new(format!("{signal} received before the end of the tour")))
         } else {
@@ -92,13 +104,22 @@ pub(crate) async fn run(args: DemoArgs) -> CommandResult {
     result
 }
 
-async fn run_tour(args: &DemoArgs, ports: &[NodePorts], cluster: &mut Cluster) -> CommandResult {
-    let (newcomer, founders) = ports.split_last().expect("a demo has nodes");
-    let clients: Vec<Client> = founders.iter().map(|node| Client::new(node.endpoint())).collect();
+async fn run_tour(
+    args: &DemoArgs,
+    ports: &[NodePorts],
+    link: Option<&Link>,
+    cluster: &mut Cluster,
+) -> CommandResult {
+    let mut clients: Vec<Client> = ports.iter().map(|node| Client::new(node.endpoint())).collect();
     let narrator = Narrator { json: args.json };
     let console = format!("{}/console", ports[0].endpoint());
     narrator.print(&format!("Watch the tour in the console: {console}"))?;
-    let passed = steps::run_all(&narrator, cluster, clients, newcomer).await?;
+    let passed = if let Some(link) = link {
+        regions::run_all(&narrator, cluster, &clients, link).await?
+    } else {
+        clients.pop();
+        steps::run_all(&narrator, cluster, clients, &ports[ports.len() - 1]).await?
+    };
     if args.exit {
         return Ok(if passed { Exit::Success } else { Exit::Failed });
     }

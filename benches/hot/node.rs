@@ -8,7 +8,7 @@ use divan::counter::ItemsCount;
 use stator_core::membership::facts::Addresses;
 use stator_core::object::{BucketName, Content, Key, Metadata, ObjectKey, Value};
 use stator_core::protocol::request::{Operation, Precedence, PutRequest};
-use stator_core::quorum::QuorumOptions;
+use stator_core::quorum::QuorumSettings;
 use stator_core::ring::Weight;
 use stator_core::token::PartitionCount;
 use stator_node::{
@@ -57,6 +57,7 @@ fn config(dir: &TempDir) -> NodeConfig {
         disk_reserve: DiskReserve::Bytes(0),
         slow_threshold: None,
         traces: stator_node::Traces::default(),
+        region: None,
     }
 }
 
@@ -131,13 +132,13 @@ fn put(key: ObjectKey, number: usize) -> Operation {
         key,
         context: None,
         value: Content::Value(Value { bytes: value(number), metadata: Metadata::default() }).into(),
-        quorum: QuorumOptions::default(),
+        quorum: QuorumSettings::default(),
         precedence: Precedence::Newest,
     }))
 }
 
 fn get(key: ObjectKey, _: usize) -> Operation {
-    Operation::Get { key, quorum: QuorumOptions::default(), with_context: true }
+    Operation::Get { key, quorum: QuorumSettings::default(), with_context: true }
 }
 
 #[divan::bench(args = CONCURRENCY)]

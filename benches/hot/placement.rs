@@ -6,7 +6,7 @@ use bytes::Bytes;
 use divan::{Bencher, black_box};
 use stator_core::identity::{ClusterId, NodeId};
 use stator_core::object::{BucketName, Key, ObjectKey};
-use stator_core::ring::{Member, Ring, Weight};
+use stator_core::ring::{Member, RegionId, Ring, Weight};
 use stator_core::token::{PartitionCount, Token};
 
 /// Builds the key with this number.
@@ -22,6 +22,7 @@ fn ring() -> Ring {
         name: format!("n{}", id.get()),
         zone: format!("z{}", id.get() % 3),
         weight: Weight::DEFAULT,
+        region: RegionId::FIRST,
     };
     let partitions = PartitionCount::new(256).expect("a power of two");
     let mut ring = Ring::bootstrap(ClusterId::new(1), partitions, 3, ids[0], member(ids[0]));
@@ -45,7 +46,7 @@ fn primaries(bencher: Bencher<'_, '_>) {
     let (ring, token) = (ring(), key(1).token());
     bencher.bench(|| {
         let ring = black_box(&ring);
-        ring.primaries(ring.partition_of(black_box(token)), 3).first().copied()
+        ring.primaries(RegionId::FIRST, ring.partition_of(black_box(token)), 3).first().copied()
     });
 }
 
@@ -55,6 +56,6 @@ fn fallbacks(bencher: Bencher<'_, '_>) {
     let (ring, token) = (ring(), key(1).token());
     bencher.bench(|| {
         let ring = black_box(&ring);
-        ring.fallbacks(ring.partition_of(black_box(token)), 3)
+        ring.fallbacks(RegionId::FIRST, ring.partition_of(black_box(token)), 3)
     });
 }

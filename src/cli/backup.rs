@@ -24,6 +24,9 @@ pub(crate) struct BackupArgs {
     /// How long to wait for unavailable nodes that a complete backup requires
     #[arg(long, default_value = "5min", value_name = "TIME", value_parser = crate::cli::parse_duration)]
     pub(crate) wait: Duration,
+    /// Read only this region, as when another is cut off; the backup may then lack recent writes
+    #[arg(long, value_name = "NAME")]
+    pub(crate) region: Option<String>,
     #[command(flatten)]
     pub(crate) connection: Connection,
 }

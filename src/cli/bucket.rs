@@ -27,7 +27,7 @@ pub(crate) enum BucketCommand {
     Set {
         /// The bucket
         bucket: OsString,
-        /// Properties: r, w, dw, pr, pw, node_confirms, quorum (sloppy, strict), ttl (such as 1h or
+        /// Properties: r, w, dw, pr, pw, node_confirms, region_confirms, quorum (sloppy, strict), ttl (such as 1h or
         /// none), max_siblings, and the limits requests_per_second, max_object_bytes and max_bytes
         /// (such as 10GiB or none); only for a new bucket: n and conflicts (siblings, lww)
         #[arg(value_name = "NAME=VALUE", required = true, value_parser = name_and_value)]

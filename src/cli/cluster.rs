@@ -104,7 +104,11 @@ pub(crate) enum ClusterCommand {
     /// Stage the removal of a running node, which first hands over its partitions
     Leave {
         /// The node's name or id
-        node: String,
+        #[arg(required_unless_present = "region")]
+        node: Option<String>,
+        /// All nodes of this region leave
+        #[arg(long, value_name = "NAME", conflicts_with = "node")]
+        region: Option<String>,
         #[command(flatten)]
         connection: Connection,
     },
@@ -120,8 +124,11 @@ pub(crate) enum ClusterCommand {
     /// Stage the removal of a dead node that won't return
     Remove {
         /// The name or id of the dead node
-        #[arg(long, value_name = "NODE")]
-        dead: String,
+        #[arg(long, value_name = "NODE", required_unless_present = "region")]
+        dead: Option<String>,
+        /// All nodes of this region are dead
+        #[arg(long, value_name = "NAME", conflicts_with_all = ["dead", "give_up"])]
+        region: Option<String>,
         /// Repeat the node's name or id to confirm that its data may be lost
         #[arg(long, value_name = "NODE")]
         give_up: Option<String>,
@@ -188,4 +195,11 @@ pub(crate) enum ClusterCommand {
     /// Every plan balances the order of the owner lists, which moves no data. A rebalance also moves replicas
     /// if that relieves a shard. Use it after an upgrade, or after changing --shards.
     Rebalance(Connection),
+    /// Stage a new name for the cluster's only region, before you add a second
+    RenameRegion {
+        /// The new name, such as eu
+        name: String,
+        #[command(flatten)]
+        connection: Connection,
+    },
 }

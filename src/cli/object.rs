@@ -113,6 +113,9 @@ pub(crate) struct WriteArgs {
     /// How many of these must have the write on disk
     #[arg(long, value_name = "N")]
     pub(crate) dw: Option<Level>,
+    /// Regions in which the write must reach its quorum: a number, one, quorum or all
+    #[arg(long, value_name = "N")]
+    pub(crate) region_confirms: Option<Level>,
     #[command(flatten)]
     pub(crate) request: RequestArgs,
     /// The context from an earlier read; this write replaces the versions that it covers

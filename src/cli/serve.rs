@@ -37,9 +37,13 @@ pub(crate) struct ServeArgs {
     /// The host at which peers and clients reach this node; the port, if any, is for peers only
     #[arg(long, value_name = "HOST[:PORT]")]
     pub(crate) advertise: Option<String>,
-    /// The failure domain of this node, such as a rack or a data centre
+    /// The failure domain of this node, such as a rack or an availability zone
     #[arg(long)]
     pub(crate) zone: Option<String>,
+    /// The region of this node, which never changes; each region has its own copies of all data [default: the
+    /// cluster's only region]
+    #[arg(long)]
+    pub(crate) region: Option<String>,
     /// The node's capacity relative to others, 1 to 10000
     #[arg(long)]
     pub(crate) weight: Option<String>,

@@ -115,6 +115,9 @@ pub(crate) struct DemoArgs {
     /// The number of nodes, each in its own process
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(3..=50))]
     pub(crate) nodes: u16,
+    /// Run two distant regions of three nodes, and cut the link between them
+    #[arg(long, conflicts_with = "nodes")]
+    pub(crate) regions: bool,
     /// Node k uses port base + 10k for peers, the next one for HTTP, and the one after that for
     /// Redis
     #[arg(long, default_value_t = 7400, value_name = "PORT")]

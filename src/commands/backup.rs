@@ -104,7 +104,7 @@ async fn create(args: &BackupArgs) -> CommandResult {
             ),
         });
     };
-    let job = BackupJob::new(client, target, args.wait, report);
+    let job = BackupJob::new(client, target, args.wait, report).with_region(args.region.clone());
     let progress = |done: u32, total: u32| {
         bar.set_length(total.into());
         bar.set_position(done.into());

@@ -19,7 +19,7 @@ use crate::failure::{CommandResult, Exit, Failure};
 use crate::output;
 
 /// The properties that `stator bucket set` accepts.
-const PROPERTIES: [&str; 14] = [
+const PROPERTIES: [&str; 15] = [
     "n",
     "r",
     "w",
@@ -27,6 +27,7 @@ const PROPERTIES: [&str; 14] = [
     "pr",
     "pw",
     "node_confirms",
+    "region_confirms",
     "quorum",
     "ttl",
     "max_siblings",
@@ -180,9 +181,12 @@ fn property(bucket: &BucketDocument, name: &str) -> String {
         .is_some_and(|name| name.starts_with("strong."));
     match name {
         "conflicts" if is_strong => "none".to_owned(),
-        "quorum" | "r" | "w" | "dw" | "pr" | "pw" | "node_confirms" if is_strong => {
+        "quorum" | "r" | "w" | "dw" | "pr" | "pw" | "node_confirms" | "region_confirms"
+            if is_strong =>
+        {
             "majority".to_owned()
         }
+        "region_confirms" if !bucket.contains_key(name) => "1".to_owned(),
         _ => bucket.get(name).map_or_else(String::new, format_value),
     }
 }

@@ -4,6 +4,7 @@ mod inventory;
 mod legacy;
 mod machines;
 mod plan;
+mod regions;
 mod rescue;
 mod safe_to_stop;
 mod staleness;
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use stator_client::human::name_list;
-use stator_client::{Committed, StageRequest, StalenessQuery};
+use stator_client::{Client, Committed, StageRequest, StalenessQuery};
 
 use self::wait::ChangeOutcome;
 use crate::cli::{ClusterCommand, Connection, Endpoints};
@@ -53,17 +54,29 @@ pub(super) async fn run(command: ClusterCommand) -> CommandResult {
             cancel(wait.then_some(timeout.unwrap_or(Duration::MAX)), connection).await
         }
         ClusterCommand::Discard(connection) => discard(connection).await,
-        ClusterCommand::Leave { node, connection } => {
-            stage(StageRequest::Leave { node }, connection).await
+        ClusterCommand::Leave { region: Some(region), connection, .. } => {
+            regions::leave(&connection.admin_client().await?, &region).await?;
+            report_success(&connection, STAGED_MESSAGE)
+        }
+        // clap requires either a node or a region.
+        ClusterCommand::Leave { node, connection, .. } => {
+            stage(StageRequest::Leave { node: node.unwrap_or_default() }, connection).await
         }
         ClusterCommand::Replace { old, new, connection } => {
             stage(StageRequest::Replace { node: old, by: new }, connection).await
         }
-        ClusterCommand::Remove { dead, give_up: None, connection } => {
-            remove(dead, connection).await
+        ClusterCommand::Remove { region: Some(region), connection, .. } => {
+            let client = connection.admin_client().await?;
+            regions::remove(&client, &region).await?;
+            report_removal(&client, &format!("region {region}"), &connection).await
         }
-        ClusterCommand::Remove { dead, give_up: Some(confirmation), connection } => {
-            give_up(&dead, &confirmation, connection).await
+        ClusterCommand::Remove { dead, give_up: None, connection, .. } => {
+            let (client, dead) = (connection.admin_client().await?, dead.unwrap_or_default());
+            client.stage(&StageRequest::Remove { node: dead.clone() }).await?;
+            report_removal(&client, &dead, &connection).await
+        }
+        ClusterCommand::Remove { dead, give_up: Some(confirmation), connection, .. } => {
+            give_up(&dead.unwrap_or_default(), &confirmation, connection).await
         }
         ClusterCommand::Rescue { data, with_doubtful, connection } => {
             rescue::run(&data, with_doubtful, connection).await
@@ -78,6 +91,10 @@ pub(super) async fn run(command: ClusterCommand) -> CommandResult {
         }
         ClusterCommand::Replicas { replicas, connection } => {
             connection.admin_client().await?.stage_replicas(replicas).await?;
+            report_success(&connection, STAGED_MESSAGE)
+        }
+        ClusterCommand::RenameRegion { name, connection } => {
+            connection.admin_client().await?.stage_rename_region(&name).await?;
             report_success(&connection, STAGED_MESSAGE)
         }
         ClusterCommand::Rebalance(connection) => {
@@ -229,18 +246,16 @@ async fn discard(connection: Connection) -> CommandResult {
     report_success(&connection, &text)
 }
 
-/// Stages the removal of a dead member. If it is already leaving, the change in progress just stops waiting
-/// for it.
-async fn remove(dead: String, connection: Connection) -> CommandResult {
-    let client = connection.admin_client().await?;
-    client.stage(&StageRequest::Remove { node: dead.clone() }).await?;
+/// Reports the removal of dead members. If they were already leaving, the change in progress just stops waiting for
+/// them.
+async fn report_removal(client: &Client, dead: &str, connection: &Connection) -> CommandResult {
     if client.plan().await.is_ok_and(|plan| plan.changes.is_empty()) {
         return report_success(
-            &connection,
+            connection,
             &format!("the change in progress no longer waits for {dead}"),
         );
     }
-    report_success(&connection, STAGED_MESSAGE)
+    report_success(connection, STAGED_MESSAGE)
 }
 
 async fn stage(change: StageRequest, connection: Connection) -> CommandResult {

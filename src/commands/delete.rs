@@ -13,7 +13,8 @@ use crate::output;
 
 /// Deletes the versions that the context covers. Without a context, deletes all versions that the coordinator
 /// reads.
-pub(super) async fn run(args: DeleteArgs) -> CommandResult {
+pub(super) async fn run(mut args: DeleteArgs) -> CommandResult {
+    args.connection.set_region_confirms(args.write.region_confirms).await?;
     let (bucket, key) = args.object.name()?;
     if args.prefix {
         return delete_by_prefix(&bucket, &key, &args).await;

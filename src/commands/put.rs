@@ -14,7 +14,8 @@ use crate::failure::{CommandResult, Exit, Failure};
 use crate::key_format::format_key;
 use crate::output;
 
-pub(super) async fn run(args: PutArgs) -> CommandResult {
+pub(super) async fn run(mut args: PutArgs) -> CommandResult {
+    args.connection.set_region_confirms(args.write.region_confirms).await?;
     let (bucket, key) = args.object.name()?;
     let object = NewObject {
         value: read_value(&args.value)?,

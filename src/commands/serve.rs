@@ -378,6 +378,7 @@ fn node_config(settings: &Settings, secret: &SecretSource) -> NodeConfig {
             resp: String::new(),
         },
         zone: settings.zone.clone(),
+        region: settings.region.clone(),
         weight: settings.weight,
         partitions: settings.partitions,
         replicas: settings.replicas,

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use stator_client::human;
-use stator_core::ring::Weight;
+use stator_core::ring::{Region, Weight};
 use stator_core::time::Deadline;
 use stator_core::token::PartitionCount;
 use stator_node::{BytesPerSecond, DiskReserve};
@@ -70,6 +70,7 @@ pub(crate) struct Settings {
     /// The advertised peer port, if it differs from the listening port.
     pub(crate) advertise_peer_port: Option<u16>,
     pub(crate) zone: String,
+    pub(crate) region: Option<String>,
     pub(crate) weight: Weight,
     pub(crate) peer: SocketAddr,
     pub(crate) http: SocketAddr,
@@ -138,6 +139,18 @@ impl Settings {
                 "zone",
                 "write 1 to 64 letters, digits, dots, dashes or underscores",
                 parse_name,
+            )?,
+            region: parse_setting(
+                layers,
+                "region",
+                "write 1 to 64 lower-case letters, digits, dots, dashes or underscores, other than `all`",
+                |text| {
+                    if text.is_empty() {
+                        Some(None)
+                    } else {
+                        Region::check_name(text).ok().map(|()| Some(text.to_owned()))
+                    }
+                },
             )?,
             weight: parse_setting(layers, "weight", "write a number from 1 to 10000", |text| {
                 text.parse().ok().and_then(Weight::new)

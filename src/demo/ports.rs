@@ -15,6 +15,7 @@ pub(super) struct NodePorts {
     pub(super) peer: SocketAddr,
     pub(super) http: SocketAddr,
     pub(super) resp: SocketAddr,
+    pub(super) region: Option<&'static str>,
 }
 
 impl NodePorts {
@@ -27,7 +28,24 @@ impl NodePorts {
             peer: address(peer_port),
             http: address(peer_port + 1),
             resp: address(peer_port + 2),
+            region: None,
         }
+    }
+
+    /// The address that peers connect to. In a region, it is that of the node's relay.
+    pub(super) fn advertised(&self) -> SocketAddr {
+        SocketAddr::new(
+            self.peer.ip(),
+            self.peer.port() + if self.region.is_some() { 5 } else { 0 },
+        )
+    }
+
+    /// The flags that put the node in its region, if it has one.
+    pub(super) fn region_flags(&self) -> Vec<String> {
+        let flags = |region| {
+            ["--region", region, "--advertise", &self.advertised().to_string()].map(str::to_owned)
+        };
+        self.region.into_iter().flat_map(flags).collect()
     }
 
     pub(super) fn endpoint(&self) -> Endpoint {
@@ -73,7 +91,7 @@ mod tests {
         let peer = free.local_addr().expect("it is bound");
         drop(free);
         let resp = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let node = NodePorts { name: "n1".into(), peer, http, resp };
+        let node = NodePorts { name: "n1".into(), peer, http, resp, region: None };
         let failure = check_free(&[node]).expect_err("taken");
         assert!(failure.to_string().contains(&format!("port {} is taken", http.port())));
     }

@@ -56,7 +56,7 @@ impl Cluster {
     pub(super) fn add(&mut self, node: &NodePorts) -> Result<(), Failure> {
         let cluster_args = match self.nodes.first() {
             None => vec!["--init".to_owned()],
-            Some(founder) => vec!["--join".to_owned(), founder.ports.peer.to_string()],
+            Some(founder) => vec!["--join".to_owned(), founder.ports.advertised().to_string()],
         };
         let child = Some(self.spawn(node, &cluster_args)?);
         let log = self.data.join(format!("{}.log", node.name));
@@ -171,7 +171,7 @@ impl Cluster {
         command.args(["--shards", "1", "--cache-bytes", CACHE_BYTES]);
         // Make the nodes exit with the demo, even if it is killed with SIGKILL.
         command.args(["--stop-with-parent", &std::process::id().to_string()]);
-        command.args(cluster_args);
+        command.args(cluster_args).args(node.region_flags());
         // Don't inherit `STATOR_*` variables, which may be meant for another node.
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("STATOR_") {
@@ -190,14 +190,17 @@ impl Cluster {
 impl NodeProcess {
     /// The command that starts the node by hand.
     fn restart_command(&self, data: &Path) -> String {
-        let NodePorts { name, peer, http, resp } = &self.ports;
+        let NodePorts { name, peer, http, resp, .. } = &self.ports;
         let (secret, data) = (data.join("secret"), data.join(name));
         format!(
             "STATOR_SECRET_FILE={} stator serve --name {name} --data {} --peer {peer} --http \
-             {http} --resp {resp}",
+             {http} --resp {resp} {}",
             shell_path(secret),
-            shell_path(data)
+            shell_path(data),
+            self.ports.region_flags().join(" ")
         )
+        .trim_end()
+        .to_owned()
     }
 
     fn exit_error(&self, status: ExitStatus) -> Failure {

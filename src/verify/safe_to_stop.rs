@@ -1,5 +1,5 @@
 //! Checks whether a node can be stopped without clients noticing: the other nodes must have complete
-//! copies of its data, and enough of them for default quorums.
+//! copies of its data, and enough of them for default quorums in its region and for strong keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use serde::Serialize;
 use stator_client::human::counted;
-use stator_client::{Client, ClientError, Detail, MemberDocument, PartitionDocument};
+use stator_client::{
+    Client, ClientError, Detail, MemberDocument, PartitionDocument, RegionDocument,
+};
 use stator_tool::survey::{Survey, query_status};
 use tokio::time::{Instant, sleep};
 
@@ -103,7 +105,11 @@ pub(crate) async fn until_safe_to_stop(
         let is_target = |member: &&MemberDocument| member.name == node || member.id == node;
         let Some(member) = survey.cluster.members.iter().find(is_target) else { return Ok(None) };
         copies.observe(&survey);
-        let obstacles = obstacles(&survey, member, &copies);
+        let regions = client.regions().await?;
+        let region = regions
+            .iter()
+            .find(|region| regions.len() > 1 && region.in_service && region.contains(member));
+        let obstacles = obstacles(&survey, member, region, &copies);
         let max_wait =
             if copies.all_reported { timeout } else { timeout.max(MIN_TIMEOUT_WITH_OLD_NODES) };
         if obstacles.is_empty() || start.elapsed() >= max_wait {
@@ -170,14 +176,20 @@ fn largest_matching_group(replicas: &[(&str, &PartitionDocument)]) -> BTreeSet<S
     groups.into_values().max_by_key(BTreeSet::len).unwrap_or_default()
 }
 
-fn obstacles(survey: &Survey, target: &MemberDocument, copies: &CopyTracker) -> Vec<Obstacle> {
+fn obstacles(
+    survey: &Survey,
+    target: &MemberDocument,
+    region: Option<&RegionDocument>,
+    copies: &CopyTracker,
+) -> Vec<Obstacle> {
     let mut obstacles = Vec::new();
     if let Some(change) =
         survey.cluster.transition.as_ref().filter(|transition| transition.partitions_left > 0)
     {
         obstacles.push(Obstacle::Moving { partitions: change.partitions_left });
     }
-    obstacles.extend(too_few_copies(survey, target, copies));
+    let in_region = region.and_then(|region| too_few_copies(survey, target, Some(region), copies));
+    obstacles.extend(in_region.or_else(|| too_few_copies(survey, target, None, copies)));
     let target_node = survey.nodes.iter().find(|node| node.member.id == target.id);
     let hints = target_node
         .and_then(|target_node| target_node.response.as_ref().ok())
@@ -190,23 +202,32 @@ fn obstacles(survey: &Survey, target: &MemberDocument, copies: &CopyTracker) -> 
     obstacles
 }
 
+/// Checks for a majority of the owners in `region`, or of all owners.
 fn too_few_copies(
     survey: &Survey,
     target: &MemberDocument,
+    region: Option<&RegionDocument>,
     copies: &CopyTracker,
 ) -> Option<Obstacle> {
     let mut partitions = 0;
     let mut worst: Option<(usize, usize)> = None;
     let mut lagging: BTreeSet<&str> = BTreeSet::new();
-    for (partition, replicas) in partition_reports(survey) {
+    let members = survey.cluster.members.iter();
+    let members = members.filter(|member| region.is_none_or(|region| region.contains(member)));
+    let is_counted =
+        |name: &str| region.is_none() || members.clone().any(|member| member.name == name);
+    for (partition, mut replicas) in partition_reports(survey) {
+        replicas.retain(|(node, _)| is_counted(node));
         let in_sync = &copies.in_sync[&partition];
         let owners = || replicas.iter().map(|(node, _)| *node);
         if !owners().any(|node| node == target.name) && !in_sync.contains(&target.name) {
             continue;
         }
         let wanted = replicas.iter().map(|(_, replica)| replica.wanted as usize).max().unwrap_or(0);
+        let wanted = region.map_or(wanted, |region| region.replicas.into());
         let needed = wanted.max(replicas.len()) / 2 + 1;
-        let remaining = in_sync.iter().filter(|node| **node != target.name).count();
+        let remaining =
+            in_sync.iter().filter(|node| **node != target.name && is_counted(node)).count();
         if remaining < needed {
             partitions += 1;
             worst = Some(worst.map_or((remaining, needed), |worst| worst.min((remaining, needed))));
@@ -215,7 +236,7 @@ fn too_few_copies(
         }
     }
     let (remaining, needed) = worst?;
-    let others = survey.cluster.members.iter().filter(|member| member.id != target.id);
+    let others = members.clone().filter(|member| member.id != target.id);
     let causes = others
         .filter(|member| member.is_down() || lagging.contains(&*member.name))
         .map(describe_cause);

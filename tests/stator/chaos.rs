@@ -35,6 +35,7 @@
 mod adversary;
 mod buckets;
 mod cluster;
+#[path = "../../src/demo/dialler.rs"]
 mod dialler;
 mod final_read;
 mod last_write;

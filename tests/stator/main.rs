@@ -46,6 +46,7 @@ mod ready;
 mod records;
 mod redis;
 mod redis_import;
+mod regions;
 mod replicas;
 mod rescue;
 mod restore;

@@ -137,8 +137,10 @@ fn node_serves_exactly_the_documented_metrics() {
     for (name, metric) in served {
         let expected =
             documented.get(name).unwrap_or_else(|| panic!("{name} is not listed: {metric:?}"));
-        // This metric has samples only during a ring change.
-        if metric.labels.is_empty() && name == "stator_transition_waits_for" {
+        // These metrics have samples only during a ring change, or with several regions.
+        if metric.labels.is_empty()
+            && (name == "stator_transition_waits_for" || name.starts_with("stator_region_"))
+        {
             continue;
         }
         assert_eq!(metric, expected, "{name}");

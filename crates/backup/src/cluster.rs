@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use stator_client::human::name_list;
-use stator_client::{Client, ClientError, Detail, NodeDocument};
+use stator_client::{Client, ClientError, Detail, NodeDocument, RegionDocument};
 use stator_core::backup::{HintsReport, Survey};
 use stator_core::identity::NodeId;
 use stator_core::protocol::copy::{Copied, CopyRequest};
@@ -26,6 +26,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct Cluster {
     view: Mutex<ClusterView>,
+    /// The only region to read.
+    pub(crate) region: Option<String>,
 }
 
 /// The members' latest reports.
@@ -50,7 +52,7 @@ impl Cluster {
     pub(crate) fn new(seed: Client) -> Self {
         let (survey, nodes, names) = Default::default();
         let view = ClusterView { polled_at: None, seed, others: Vec::new(), survey, nodes, names };
-        Self { view: Mutex::new(view) }
+        Self { view: Mutex::new(view), region: None }
     }
 
     /// Checks for the backup permission up front. Otherwise, the first poll would be denied with an error
@@ -87,12 +89,18 @@ impl Cluster {
             return Ok(cached.clone());
         }
         let (seed, seed_id, responses) = cached.survey_members().await?;
+        let mut survey = Survey::clone(&cached.survey);
+        survey.distant = self.distant_members(&seed.regions().await?);
+        survey.skips_distant = self.region.is_some();
         let mut others = Vec::new();
         let (mut reports, mut nodes, mut names) =
             (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         for node in responses.nodes.into_iter().filter(|node| !node.member.is_joining()) {
             let Some(member) = parse_id(&node.member.id) else { continue };
             names.insert(member, node.member.name.clone());
+            if survey.is_skipped(member) {
+                continue;
+            }
             reports.insert(member, node.response.as_ref().ok().map(hints_report));
             // The seed's advertised address may be unreachable from this machine.
             let endpoint = seed.endpoint().of_member(&node.member.http).ok();
@@ -102,12 +110,34 @@ impl Cluster {
             let client = other.unwrap_or_else(|| seed.clone());
             nodes.insert(member, ReachableNode { client, document });
         }
-        let mut survey = Survey::clone(&cached.survey);
         survey.record(&reports);
         let (survey, nodes, names) = (Arc::new(survey), Arc::new(nodes), Arc::new(names));
         *cached =
             ClusterView { polled_at: Some(Instant::now()), seed, others, survey, nodes, names };
         Ok(cached.clone())
+    }
+
+    /// Fails unless the chosen region exists and has all data. Returns whether there are others.
+    pub(crate) async fn check_region(&self) -> Result<bool, Failure> {
+        let Some(name) = &self.region else { return Ok(false) };
+        let seed = self.view.lock().await.seed.clone();
+        let mut regions = seed.regions().await?;
+        regions.retain(|region| region.in_service);
+        if regions.iter().all(|region| region.name != *name) {
+            let names = name_list(regions.iter().map(|region| &region.name));
+            return Err(Failure::usage(format!("no region {name} is in service"))
+                .with_advice(format!("leave out --region, or name one of these: {names}")));
+        }
+        Ok(regions.len() > 1)
+    }
+
+    /// The members outside the chosen region, or else outside the seed's.
+    fn distant_members(&self, regions: &[RegionDocument]) -> BTreeSet<NodeId> {
+        let is_near = |region: &RegionDocument| {
+            self.region.as_ref().map_or(region.is_local, |name| *name == region.name)
+        };
+        let distant = regions.iter().filter(|region| !is_near(region));
+        distant.flat_map(|region| &region.members).filter_map(|id| parse_id(id)).collect()
     }
 
     /// Waits up to `max_wait` for every reachable node to receive its hints. A node that never catches up
@@ -179,7 +209,10 @@ impl ClusterView {
     pub(crate) fn all_match_root(&self, partition: u32, root: &str) -> bool {
         let replicas = self.nodes.values().flat_map(|node| &node.document.partitions);
         let mut replicas = replicas.filter(|replica| replica.partition == partition).peekable();
-        let all_reached = self.names.keys().all(|node| self.survey.is_reachable(*node));
+        let all_reached = self
+            .names
+            .keys()
+            .all(|&node| self.survey.is_reachable(node) || self.survey.is_skipped(node));
         let all_settled = || self.nodes.keys().all(|node| self.survey.has_all_hints(*node));
         let is_same = |replica: &stator_client::PartitionDocument| {
             replica.counts && replica.set_aside == 0 && replica.root.as_deref() == Some(root)

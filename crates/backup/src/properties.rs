@@ -138,7 +138,12 @@ pub(crate) fn inherit(mut settings: BucketSettings, changes: &BucketSettings) ->
 /// may still report them.
 pub(crate) fn drop_inapplicable(bucket: &[u8], overrides: &mut BucketSettings) {
     if bucket.starts_with(b"strong.") {
-        for name in QUORUM_FIELDS.into_iter().chain(["quorum", "conflicts", "max_siblings"]) {
+        for name in QUORUM_FIELDS.into_iter().chain([
+            "region_confirms",
+            "quorum",
+            "conflicts",
+            "max_siblings",
+        ]) {
             overrides.remove(name);
         }
     }

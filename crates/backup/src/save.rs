@@ -131,6 +131,7 @@ async fn copy_cluster(
     progress: &impl Fn(u32, u32),
 ) -> Result<(Backup, Contents), Failure> {
     let BackupJob { cluster, state, .. } = job;
+    let skips_regions = cluster.check_region().await?;
     let snapshot = cluster.settle(SETTLE_TIMEOUT).await?;
     let count = snapshot.nodes.values().map(|node| node.document.ring_partitions).max();
     let count = count.and_then(|count| PartitionCount::new(u32::try_from(count).ok()?).ok());
@@ -180,6 +181,9 @@ async fn copy_cluster(
             .with_advice("run the backup again"));
     }
     backup.gaps = settings.gaps;
+    backup.gaps.extend(cluster.region.iter().filter(|_| skips_regions).map(|region| {
+        format!("only region {region} was read: recent writes in other regions, and to strong keys, may be missing")
+    }));
     if !gaps.is_empty() && !settings.weak_buckets.is_empty() {
         backup.gaps.push(format!(
             "{} could not be read: writes that only one node has acknowledged may be missing in {}",
@@ -217,9 +221,10 @@ fn incomplete_error(missing: &BTreeMap<u32, BTreeSet<NodeId>>, snapshot: &Cluste
         "too few copies could be read of {noun} {numbers}: {}",
         snapshot.explain_missing(&nodes)
     ))
-    .with_advice(
-        "start these nodes, or remove them from the cluster, and run the backup again: what was copied is kept",
-    )
+    .with_advice(format!(
+        "start these nodes, or remove them from the cluster, and run the backup again: what was copied is kept{}",
+        if nodes.is_disjoint(&snapshot.survey.distant) { "" } else { ". To read only one region, use --region" }
+    ))
 }
 
 impl BackupJob {
@@ -246,6 +251,13 @@ impl BackupJob {
             state: Mutex::new(state),
             outage: Mutex::new(OutageTimer::new(timeout, report)),
         }
+    }
+
+    /// Reads only the nodes of this region, if one is given.
+    #[must_use]
+    pub fn with_region(mut self, region: Option<String>) -> Self {
+        self.cluster.region = region;
+        self
     }
 
     /// Copies the changes in a partition. The inner result holds the unavailable nodes, and is `Err` if there

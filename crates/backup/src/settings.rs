@@ -45,7 +45,7 @@ pub(crate) async fn read(client: &Client) -> Result<Settings, Failure> {
     }
     // The list is complete only if a majority responded, since any majority knows every property that was
     // set.
-    let members = client.members().await?.len();
+    let members = client.all_members().await?.len();
     if list.not_asked.len() * 2 >= members.max(1) {
         let nodes = name_list(&list.not_asked);
         let gap = format!("{nodes} could not be asked for buckets: properties may be missing");

@@ -4,6 +4,7 @@
 mod attention;
 mod availability;
 mod health;
+mod regions;
 mod repairs;
 
 use std::time::Duration;
@@ -18,6 +19,7 @@ use crate::transport::{Call, Client, SERVER_TIMEOUT};
 pub use attention::needing_attention;
 pub use availability::{AvailabilityDocument, BrokenLinkDocument};
 pub use health::{Health, HealthState};
+pub use regions::RegionDocument;
 pub use repairs::RepairsDocument;
 
 /// The timeout for a commit, which must reach a majority of the members and every node whose data would move.
@@ -192,9 +194,9 @@ pub struct PlanDocument {
 /// A staged change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PlanChange {
-    /// `join`, `leave`, `replace`, `weight`, `zone`, `remove-dead`, `replicas` or `rebalance`.
+    /// `join`, `leave`, `replace`, `weight`, `zone`, `remove-dead`, `replicas`, `rebalance` or `rename-region`.
     pub kind: String,
-    /// The node that changes; empty for `replicas` and `rebalance`.
+    /// The node that changes; empty if the change concerns the whole ring.
     pub node: String,
     /// Any other fields in the response.
     #[serde(flatten)]
@@ -299,19 +301,6 @@ impl Client {
         Ok(cluster["cancelled_version"].as_u64())
     }
 
-    /// Fetches the members known to this node. Users without permission to view the cluster state get only
-    /// each member's name, id, state and addresses.
-    pub async fn members(&self) -> Result<Vec<MemberDocument>, ClientError> {
-        let cluster = match self.cluster().await {
-            // Any node that returns 403 here also serves `/v1/members`.
-            Err(ClientError::Problem(problem)) if problem.status == 403 => {
-                self.fetch_json(Call::get("/v1/members".to_owned())).await
-            }
-            result => result,
-        };
-        cluster.map(|cluster: ClusterDocument| cluster.members)
-    }
-
     /// Fetches the cluster's id, or `None` if the node is too old to report it.
     pub async fn cluster_id(&self) -> Result<Option<String>, ClientError> {
         let members: Value = self.fetch_json(Call::get("/v1/members".to_owned())).await?;
@@ -334,6 +323,12 @@ impl Client {
     /// Stages a ring that balances the load across members, moving replicas if necessary.
     pub async fn stage_rebalance(&self) -> Result<(), ClientError> {
         self.post_action("stage", &json!({ "kind": "rebalance" }), SERVER_TIMEOUT).await.map(drop)
+    }
+
+    /// Stages a new name for the cluster's only region.
+    pub async fn stage_rename_region(&self, name: &str) -> Result<(), ClientError> {
+        let body = json!({ "kind": "rename-region", "region": name });
+        self.post_action("stage", &body, SERVER_TIMEOUT).await.map(drop)
     }
 
     /// Previews the effect of committing all staged changes.

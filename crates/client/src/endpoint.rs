@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 use http::uri::{Authority, Scheme};
 use percent_encoding::percent_decode_str;
+use stator_core::quorum::Level;
 
 use crate::credentials::Credentials;
 use crate::tls::Tls;
@@ -23,6 +24,7 @@ pub struct Endpoint {
     credentials: Option<Credentials>,
     /// A token that is sent only if the node requires authentication.
     fallback_token: Option<String>,
+    region_confirms: Option<Level>,
 }
 
 /// An error from parsing an endpoint.
@@ -56,11 +58,20 @@ impl Endpoint {
         Self { tls: self.tls.map(|_| tls.clone()), ..self }
     }
 
-    /// Returns the endpoint of the member at `address` (`host:port`), with the same TLS settings and
-    /// credentials.
+    /// Returns the endpoint of the member at `address` (`host:port`), with the same settings.
     pub fn of_member(&self, address: &str) -> Result<Self, InvalidEndpoint> {
-        let Self { tls, credentials, fallback_token, .. } = self.clone();
-        Ok(Self { tls, credentials, fallback_token, ..address.parse()? })
+        let Self { authority, address, .. } = address.parse()?;
+        Ok(Self { authority, address, ..self.clone() })
+    }
+
+    /// Makes each write wait for its quorum in this many regions, whatever its bucket's `region_confirms` is. Strong
+    /// buckets are not affected.
+    pub fn with_region_confirms(self, regions: Level) -> Self {
+        Self { region_confirms: Some(regions), ..self }
+    }
+
+    pub(crate) const fn region_confirms(&self) -> Option<Level> {
+        self.region_confirms
     }
 
     /// Pins the endpoint to one of its host's addresses. The certificate must still match the host name.
@@ -138,7 +149,14 @@ impl FromStr for Endpoint {
             return Err(invalid("the port is missing"));
         }
         let tls = is_encrypted.then(Tls::system);
-        Ok(Self { authority, address: None, tls, credentials, fallback_token: None })
+        Ok(Self {
+            authority,
+            address: None,
+            tls,
+            credentials,
+            fallback_token: None,
+            region_confirms: None,
+        })
     }
 }
 

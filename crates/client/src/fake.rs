@@ -10,7 +10,7 @@ use stator_core::identity::{ClusterId, NodeId};
 use stator_core::object::context::SealedContext;
 use stator_core::object::{Content, Metadata, ObjectDigest, Value};
 use stator_core::protocol::request::{PutResponse, ReplicaCounts};
-use stator_core::ring::{Member, Ring, RingVersion, Walks, Weight};
+use stator_core::ring::{Member, RegionId, Ring, RingCache, RingVersion, Weight};
 use stator_core::token::PartitionCount;
 use stator_core::version::Dot;
 use stator_wire::cipher::Cipher;
@@ -126,11 +126,12 @@ pub(crate) fn ring(version: u64, members: &[NodeId], owners: Vec<NodeId>) -> Rin
         name: format!("n{}", node.get()),
         zone: "z".to_owned(),
         weight: Weight::DEFAULT,
+        region: RegionId::FIRST,
     };
     let partitions = PartitionCount::new(1).expect("a power of two");
     let base = Ring::bootstrap(ClusterId::new(7), partitions, 3, owners[0], member(owners[0]));
     Ring {
-        walks: Walks::default(),
+        cache: RingCache::default(),
         version: RingVersion(version),
         members: members.iter().map(|&node| (node, member(node))).collect(),
         table: vec![owners],
@@ -180,6 +181,7 @@ pub(crate) fn default_response(request: &CallRequest) -> CallResponse {
                 configured: 3,
                 existing: 3,
                 fallbacks: 0,
+                regions: 0,
             },
             versions: None,
             row: None,

@@ -68,7 +68,8 @@ pub use changes::{ChangeEvent, ChangeStream, ChangesQuery, MemberEvent, MemberSt
 pub use cluster::{
     AvailabilityDocument, BrokenLinkDocument, CancellationDocument, ClusterDocument, Committed,
     EnduresDocument, Health, HealthState, LossesDocument, MemberDocument, PlanChange, PlanDocument,
-    PlanMember, PlanMove, RepairsDocument, StageRequest, TransitionDocument, needing_attention,
+    PlanMember, PlanMove, RegionDocument, RepairsDocument, StageRequest, TransitionDocument,
+    needing_attention,
 };
 pub use credentials::Credentials;
 pub use endpoint::{Endpoint, InvalidEndpoint};

@@ -9,7 +9,6 @@ use crate::transport::{Call, Client};
 
 /// Where an object is stored.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Located))]
 pub struct LocateDocument {
     /// The object's token in hex: the MD5 of its bucket, a slash and its key.
     pub token: String,
@@ -26,7 +25,7 @@ pub struct LocateDocument {
 
 /// A node of a preference list.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Place))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct LocatedNode {
     /// Its name.
     pub name: String,

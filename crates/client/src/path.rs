@@ -76,9 +76,12 @@ impl Query {
         self
     }
 
-    /// Appends the query string to `path`.
+    /// Appends the parameters to `path`, which may have some already.
     pub(crate) fn append_to(self, path: &str) -> String {
-        format!("{path}{}", self.0)
+        match self.0.strip_prefix('?') {
+            Some(params) if path.contains('?') => format!("{path}&{params}"),
+            _ => format!("{path}{}", self.0),
+        }
     }
 }
 

@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use stator_core::object::Content;
 use stator_core::protocol::request::{Precedence, PutRequest};
+use stator_core::quorum::QuorumSettings;
 use stator_wire::client::{CallRequest, CallResponse};
 use stator_wire::secret::ClientKey;
 
@@ -92,8 +93,12 @@ impl RingClient {
             Some(key) if endpoint.fallback_token().is_none() => endpoint.or_token(key.token()),
             _ => endpoint,
         };
+        // A failover must not weaken the writes.
+        let region_confirms = endpoints.iter().find_map(Endpoint::region_confirms);
+        let with_regions =
+            |endpoint| region_confirms.into_iter().fold(endpoint, Endpoint::with_region_confirms);
         let endpoints: Arc<[Client]> =
-            endpoints.into_iter().map(|endpoint| Client::new(with_key(endpoint))).collect();
+            endpoints.into_iter().map(with_key).map(with_regions).map(Client::new).collect();
         let native = key.map(|key| Inner::new(key, seeds, &endpoints, coordinators));
         Self { endpoints, native }
     }
@@ -123,7 +128,7 @@ impl RingClient {
         let Some(inner) = &self.native else { return self.over_http(get).await };
         let key = convert::key(name)?;
         let seen = seen.map(convert::decode_context).transpose()?;
-        let request = CallRequest::Get { key: key.clone(), quorum: options.quorum, seen };
+        let request = CallRequest::Get { key: key.clone(), quorum: options.quorum.into(), seen };
         match inner.execute(&key, request, Effect::Read, options).await {
             Ok(SourcedResponse { response: CallResponse::Get(response), node }) => {
                 inner.readers.record(key.token(), node);
@@ -175,7 +180,10 @@ impl RingClient {
         };
         let Some(inner) = &self.native else { return self.over_http(write).await };
         let key = convert::key(name)?;
-        let (quorum, sealed) = (options.quorum, context.map(convert::decode_context).transpose()?);
+        let region_confirms =
+            self.http().endpoint().region_confirms().filter(|_| !key.bucket().is_strong());
+        let quorum = QuorumSettings { region_confirms, ..options.quorum.into() };
+        let sealed = context.map(convert::decode_context).transpose()?;
         let (value, ttl) = match &change {
             Change::Put(object) => (convert::content(object)?, convert::ttl(object)?),
             Change::Delete => (Content::Tombstone, None),

@@ -28,6 +28,7 @@ use crate::endpoint::Endpoint;
 use crate::error::ClientError;
 use crate::human::clamp_duration;
 use crate::outcome::{Effect, Outcome};
+use crate::path::Query;
 use crate::problem::Problem;
 use crate::timer::{self, Timer};
 use crate::tls::{self, Tls};
@@ -81,6 +82,11 @@ impl Call {
     /// Sets the server-side timeout.
     pub(crate) fn with_timeout(self, server_timeout: Duration) -> Self {
         Self { server_timeout: clamp_duration(server_timeout), ..self }
+    }
+
+    fn writes_ordinary_bucket(&self) -> bool {
+        let bucket = self.path.strip_prefix("/v1/kv/");
+        self.effect == Effect::Write && bucket.is_some_and(|bucket| !bucket.starts_with("strong."))
     }
 
     /// How long to wait for the response head. The server's timeout only starts once it has the whole body.
@@ -137,7 +143,14 @@ impl Client {
     ///
     /// Set any tokens before calling this. To query a specific node's state, use a client without failover.
     pub fn with_failover(self, endpoints: impl IntoIterator<Item = Endpoint>) -> Self {
-        let others = endpoints.into_iter().filter(|endpoint| *endpoint != self.endpoint);
+        let with_regions = |endpoint| {
+            self.endpoint
+                .region_confirms()
+                .into_iter()
+                .fold(endpoint, Endpoint::with_region_confirms)
+        };
+        let others =
+            endpoints.into_iter().map(with_regions).filter(|endpoint| *endpoint != self.endpoint);
         let others = others
             .map(|endpoint| Self { admin_token: self.admin_token.clone(), ..Self::new(endpoint) });
         let failover = Failover::new(Self { failover: None, ..self.clone() }, others);
@@ -203,6 +216,13 @@ impl Client {
         }
         Box::pin(async move {
             let mut call = call;
+            if let Some(regions) =
+                self.endpoint.region_confirms().filter(|_| call.writes_ordinary_bucket())
+            {
+                call.path = Query::default()
+                    .with("region_confirms", Some(regions.to_string()))
+                    .append_to(&call.path);
+            }
             let fallback_token = self.add_credentials(&mut call.headers)?;
             let response = self.send_once(&call).await?;
             let Some(token) =

@@ -217,11 +217,13 @@ impl PartitionCopy {
     /// Chooses the sources, and finds the leaves that have changed.
     fn compare(&mut self) {
         let newest = self.leaves.values().max_by_key(|(epoch, _)| *epoch);
-        let Some((epoch, CopiedLeaves { owners, fallbacks, .. })) = newest.cloned() else {
+        let Some((epoch, CopiedLeaves { mut owners, mut fallbacks, .. })) = newest.cloned() else {
             self.missing.clone_from(&self.queried);
             self.sources = Some(Vec::new());
             return;
         };
+        owners.retain(|&node| !self.survey.is_skipped(node));
+        fallbacks.retain(|&node| !self.survey.is_skipped(node));
         let unqueried = owners.iter().filter(|owner| !self.queried.contains(owner));
         self.unqueried = unqueried.copied().collect();
         if !self.unqueried.is_empty() {
@@ -286,8 +288,11 @@ impl PartitionCopy {
 
     fn batch_sources(&self, is_merged: bool) -> Vec<NodeId> {
         let sources = self.sources.as_deref().unwrap_or_default();
-        match self.source_index.checked_rem(sources.len()) {
-            Some(index) if !is_merged => vec![sources[index]],
+        let is_near = |node: &&NodeId| !self.survey.distant.contains(node);
+        let near: Vec<NodeId> = sources.iter().filter(is_near).copied().collect();
+        let candidates = if near.is_empty() { sources } else { &near };
+        match self.source_index.checked_rem(candidates.len()) {
+            Some(index) if !is_merged => vec![candidates[index]],
             _ => sources.to_vec(),
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::identity::NodeId;
 use crate::object::{BucketName, ConflictRule};
-use crate::quorum::{ImpossibleQuorum, QuorumOptions, ReadQuorum, ReplicaCount, WriteQuorum};
+use crate::quorum::{ImpossibleQuorum, QuorumSettings, ReadQuorum, ReplicaCount, WriteQuorum};
 use crate::time::Stamp;
 
 /// Properties that are fixed when a bucket is created.
@@ -25,7 +25,7 @@ pub struct FixedProperties {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MutableProperties {
     /// The default quorums for requests.
-    pub quorum: QuorumOptions,
+    pub quorum: QuorumSettings,
     /// The default time to live for values without their own expiry. `None` means no expiry.
     pub ttl: Option<Duration>,
     /// A put that would raise an object's number of siblings above this limit is refused.
@@ -37,7 +37,7 @@ pub struct MutableProperties {
 pub enum PropertyGroup {
     /// `r` and `pr`.
     Reads,
-    /// `w`, `pw`, `dw` and `node_confirms`.
+    /// `w`, `pw`, `dw`, `node_confirms` and `region_confirms`.
     Writes,
     Mode,
     Ttl,
@@ -59,6 +59,7 @@ impl MutableProperties {
             PropertyGroup::Writes => {
                 (ours.w, ours.pw) = (theirs.w, theirs.pw);
                 (ours.dw, ours.node_confirms) = (theirs.dw, theirs.node_confirms);
+                ours.region_confirms = theirs.region_confirms;
             }
             PropertyGroup::Mode => ours.mode = theirs.mode,
             PropertyGroup::Ttl => self.ttl = other.ttl,
@@ -69,7 +70,7 @@ impl MutableProperties {
 
 impl Default for MutableProperties {
     fn default() -> Self {
-        Self { quorum: QuorumOptions::default(), ttl: None, max_siblings: 100 }
+        Self { quorum: QuorumSettings::default(), ttl: None, max_siblings: 100 }
     }
 }
 
@@ -97,7 +98,7 @@ impl BucketProperties {
     pub fn read_quorum(
         &self,
         existing: u8,
-        requested: &QuorumOptions,
+        requested: &QuorumSettings,
     ) -> Result<ReadQuorum, ImpossibleQuorum> {
         let count = ReplicaCount { configured: self.fixed.n, existing };
         ReadQuorum::resolve(count, requested, &self.mutable.quorum)
@@ -107,7 +108,7 @@ impl BucketProperties {
     pub fn write_quorum(
         &self,
         existing: u8,
-        requested: &QuorumOptions,
+        requested: &QuorumSettings,
     ) -> Result<WriteQuorum, ImpossibleQuorum> {
         let count = ReplicaCount { configured: self.fixed.n, existing };
         WriteQuorum::resolve(count, requested, &self.mutable.quorum)

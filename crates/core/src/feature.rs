@@ -70,6 +70,8 @@ features! {
     CurrentFormat = Level(6),
     /// An old owner that has dropped a partition says so in exchanges.
     ReleasedReplicas = Level(6),
+    /// Regions, and `region_confirms`.
+    Regions = Level(7),
 }
 
 /// The format number of a data directory. A release refuses directories with a higher number than it knows

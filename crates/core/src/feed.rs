@@ -11,6 +11,9 @@
 //! Once the last replica has done so, any get returns it. An earlier get may return an older state, but then
 //! some replica is behind and will log the key again. If that replica leaves or loses its data first, its
 //! successor logs the whole partition.
+//!
+//! A reader follows only its own region, whose logs record distant writes as they arrive (rule 32). So every ring
+//! here is the part in that region.
 
 mod gets;
 mod logs;
@@ -93,6 +96,10 @@ pub enum FeedError {
         "the bucket was dropped: discard what you have read, and begin again without a position"
     )]
     Dropped,
+    #[error(
+        "this position is from another region: continue there, or discard what you have read and begin again without a position"
+    )]
+    OtherRegion,
     #[error(
         "this node knows only an older ring or bucket than the position: continue on another node"
     )]
@@ -178,10 +185,14 @@ impl Reader {
         self.gets.by_member = true;
     }
 
-    /// Fails if the bucket was dropped. Call this before each step.
+    /// Fails if the bucket was dropped, or the position is from another region. Call this before each step.
     pub fn check_view(&mut self, view: &View) -> Result<(), FeedError> {
         let change = view.transition.as_ref().filter(|change| !change.is_marked_settled());
-        self.previous_replicas = change.map(|change| change.from().current_replicas());
+        self.previous_replicas =
+            change.and_then(|change| change.from().region(view.region)).map(Ring::current_replicas);
+        if self.logs.nodes().any(|node| view.is_in_other_region(node)) {
+            return Err(FeedError::OtherRegion);
+        }
         let current = view.lifecycles.generation(&self.spec.bucket);
         match current.cmp(self.generation.get_or_insert(current)) {
             Ordering::Equal => Ok(()),

@@ -66,9 +66,10 @@ pub enum QuorumMode {
 }
 
 /// The quorums set by a request or a bucket. Unset options fall back from the request to the bucket, and then
-/// to the defaults: `r=2 w=2 dw=w pr=0 pw=0 node_confirms=w`, sloppy.
+/// to the defaults: `r=2 w=2 dw=w pr=0 pw=0 node_confirms=w region_confirms=1`, sloppy. Replicas count within
+/// one region.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct QuorumOptions {
+pub struct QuorumSettings {
     /// Replicas that must respond to a read.
     pub r: Option<Level>,
     /// Primaries that must respond to a read.
@@ -81,10 +82,31 @@ pub struct QuorumOptions {
     pub dw: Option<Level>,
     /// Distinct nodes that must acknowledge a write.
     pub node_confirms: Option<Level>,
+    /// Regions in which a write must reach its quorum.
+    pub region_confirms: Option<Level>,
     pub mode: Option<QuorumMode>,
 }
 
-impl QuorumOptions {
+/// The [`QuorumSettings`] in the Rust client's `RequestOptions`. Programs write this struct out, so it can get no
+/// more fields.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct QuorumOptions {
+    pub r: Option<Level>,
+    pub pr: Option<Level>,
+    pub w: Option<Level>,
+    pub pw: Option<Level>,
+    pub dw: Option<Level>,
+    pub node_confirms: Option<Level>,
+    pub mode: Option<QuorumMode>,
+}
+
+impl From<QuorumOptions> for QuorumSettings {
+    fn from(QuorumOptions { r, pr, w, pw, dw, node_confirms, mode }: QuorumOptions) -> Self {
+        Self { r, pr, w, pw, dw, node_confirms, region_confirms: None, mode }
+    }
+}
+
+impl QuorumSettings {
     /// Caps the write quorums for a ring that has only `existing` replicas. Use this only if the write also
     /// goes to another ring with the full quorum.
     #[must_use]
@@ -95,10 +117,9 @@ impl QuorumOptions {
                 keyword => keyword,
             })
         };
-        let Self { r, pr, mode, .. } = *self;
         let (w, pw) = (cap(self.w), cap(self.pw));
         let (dw, node_confirms) = (cap(self.dw), cap(self.node_confirms));
-        Self { r, pr, w, pw, dw, node_confirms, mode }
+        Self { w, pw, dw, node_confirms, ..*self }
     }
 }
 
@@ -128,9 +149,31 @@ pub enum ImpossibleQuorum {
     /// The request requires no response at all.
     #[error("{name}=0 waits for no replica: use at least 1")]
     Zero {
-        /// `r` or `w`.
+        /// `r`, `w` or `region_confirms`.
         name: &'static str,
     },
+    /// The request or its bucket waits for more regions than there are.
+    #[error(
+        "region_confirms={requested} can't be met: the cluster has {regions} {}. Ask for fewer, in the request or with `stator bucket set`",
+        if *regions == 1 { "region" } else { "regions" }
+    )]
+    MoreThanRegions { requested: u8, regions: u8 },
+}
+
+/// Resolves `region_confirms`. Of the cluster's `regions`, only those `in_service` count for a keyword. Unlike
+/// other defaults, a bucket's number is never capped, since it promises that a write outlives its region.
+pub const fn resolve_region_confirms(
+    level: Level,
+    regions: u8,
+    in_service: u8,
+) -> Result<u8, ImpossibleQuorum> {
+    match level.to_count(in_service) {
+        0 => Err(ImpossibleQuorum::Zero { name: "region_confirms" }),
+        requested if requested > regions => {
+            Err(ImpossibleQuorum::MoreThanRegions { requested, regions })
+        }
+        count => Ok(count),
+    }
 }
 
 /// A bucket's configured replica count, and how many replicas the ring can actually provide.
@@ -179,8 +222,8 @@ impl ReadQuorum {
     /// Resolves a request's quorum, using the bucket's settings for unset options.
     pub fn resolve(
         count: ReplicaCount,
-        requested: &QuorumOptions,
-        bucket: &QuorumOptions,
+        requested: &QuorumSettings,
+        bucket: &QuorumSettings,
     ) -> Result<Self, ImpossibleQuorum> {
         let r = count.resolve("r", requested.r, bucket.r, Level::Count(2))?;
         if r == 0 {
@@ -227,8 +270,8 @@ impl WriteQuorum {
     /// Resolves a request's quorum, using the bucket's settings for unset options.
     pub fn resolve(
         count: ReplicaCount,
-        requested: &QuorumOptions,
-        bucket: &QuorumOptions,
+        requested: &QuorumSettings,
+        bucket: &QuorumSettings,
     ) -> Result<Self, ImpossibleQuorum> {
         let w = count.resolve("w", requested.w, bucket.w, Level::Count(2))?;
         if w == 0 {

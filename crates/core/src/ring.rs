@@ -11,6 +11,7 @@
 
 mod assign;
 mod bucket_limit;
+mod cache;
 mod changes;
 mod flow;
 mod ideals;
@@ -18,6 +19,7 @@ mod input;
 mod order;
 mod plan;
 mod positions;
+mod regions;
 mod rendezvous;
 mod replicas;
 mod shards;
@@ -31,12 +33,13 @@ mod warnings;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use bucket_limit::BucketLimit;
+pub use cache::RingCache;
 pub use plan::{Change, Move, Plan, PlanError, plan, plan_with_shards};
+pub use regions::{InvalidRegionName, Region, RegionId};
 pub use replicas::{MAX_REPLICAS, ReplicaHistory, check_buckets};
 pub use shards::{ShardCounts, ShardUtilization};
 pub use staged::{StageSlot, StagedChange, WHOLE_RING};
 pub use tolerance::{Copies, Tolerance, tolerance};
-pub use walk::Walks;
 
 pub use crate::identity::RingVersion;
 use crate::identity::{ClusterId, NodeId};
@@ -70,6 +73,8 @@ pub struct Member {
     pub name: String,
     /// Nodes in one zone are likely to fail together: a rack or a data centre, for example.
     pub zone: String,
+    /// Never changes. Zones lie within a region.
+    pub region: RegionId,
     pub weight: Weight,
 }
 
@@ -86,12 +91,14 @@ pub struct Cancellation {
 pub struct Ring {
     pub cluster: ClusterId,
     pub version: RingVersion,
-    /// How many replicas each partition has, if there are enough nodes.
+    /// How many replicas each partition has in each region, if there are enough nodes.
     pub replicas: u8,
     /// None until `replicas` is changed for the first time.
     pub replica_history: Option<ReplicaHistory>,
     /// The number of partitions (Q in the paper).
     pub partitions: PartitionCount,
+    /// The regions of the members, ordered by id. Never empty.
+    pub regions: Vec<Region>,
     pub members: BTreeMap<NodeId, Member>,
     /// Former members. Only a cancellation can reinstate them, so gossip can't bring them back.
     pub removed: BTreeSet<NodeId>,
@@ -108,10 +115,9 @@ pub struct Ring {
     pub strong_databases: bool,
     /// The Redis databases that this ring makes strong (rule 28).
     pub converted: Databases,
-    /// For each partition, in token order, its owners in order of preference.
+    /// For each partition, in token order, its owners in order of preference, region by region.
     pub table: Vec<Vec<NodeId>>,
-    /// The fallbacks of each partition, computed when they are first needed.
-    pub walks: Walks,
+    pub cache: RingCache,
 }
 
 impl Ring {
@@ -129,6 +135,7 @@ impl Ring {
             replicas,
             replica_history: None,
             partitions,
+            regions: vec![Region::default()],
             members: BTreeMap::from([(founder, member)]),
             removed: BTreeSet::new(),
             dead: BTreeSet::new(),
@@ -138,7 +145,7 @@ impl Ring {
             strong_databases: false,
             converted: Databases::default(),
             table: vec![vec![founder]; partitions.get() as usize],
-            walks: Walks::default(),
+            cache: RingCache::default(),
         }
     }
 
@@ -152,11 +159,18 @@ impl Ring {
         self.partitions.partition_of(token)
     }
 
-    /// The primaries of a partition, in a bucket with `n` replicas: the first `n` nodes of the partition's
-    /// list, or all if there are fewer.
-    pub fn primaries(&self, partition: Partition, n: u8) -> &[NodeId] {
-        let replicas = &self.table[partition.index()];
-        &replicas[..replicas.len().min(usize::from(n))]
+    /// The primaries of a partition in a region, for a bucket with `n` replicas: the first `n` nodes of the
+    /// region's list, or all if there are fewer.
+    #[inline]
+    pub fn primaries(&self, region: RegionId, partition: Partition, n: u8) -> &[NodeId] {
+        let Some(ring) = self.region(region) else { return &[] };
+        let owners = &ring.table[partition.index()];
+        &owners[..owners.len().min(usize::from(n))]
+    }
+
+    /// The primaries of a partition in all regions.
+    pub fn all_primaries(&self, partition: Partition, n: u8) -> impl Iterator<Item = NodeId> {
+        self.regions.iter().flat_map(move |region| self.primaries(region.id, partition, n)).copied()
     }
 
     pub fn zone_of(&self, node: NodeId) -> Option<&str> {
@@ -168,17 +182,19 @@ impl Ring {
         self.table[partition.index()].contains(&node)
     }
 
-    /// The fallbacks for primaries that can't be reached: the next `2n` nodes in the partition's fixed
-    /// order of all members (rule 14, planning). `n` is at most the ring's `replicas`.
-    pub fn fallbacks(&self, partition: Partition, n: u8) -> &[NodeId] {
-        self.walks.fallbacks(self, partition, n)
+    /// The fallbacks for a region's primaries that can't be reached: the next `2n` nodes in the partition's
+    /// fixed order of that region's members (rule 14, planning). `n` is at most the ring's `replicas`.
+    #[inline]
+    pub fn fallbacks(&self, region: RegionId, partition: Partition, n: u8) -> &[NodeId] {
+        self.region(region).map_or(&[], |ring| ring.cache.walks.fallbacks(ring, partition, n))
     }
 
-    /// The non-owners that may hold hints for the partition, whatever the bucket's replica count.
+    /// The non-owners in all regions that may hold hints for the partition, whatever the bucket's replica count.
     pub fn hint_holders(&self, partition: Partition) -> BTreeSet<NodeId> {
-        let owners = &self.table[partition.index()];
-        let fallbacks = self.fallbacks(partition, owners.len() as u8).iter();
-        fallbacks.filter(|node| !owners.contains(node)).copied().collect()
+        let fallbacks = self.region_rings().flat_map(|ring| {
+            ring.cache.walks.fallbacks(ring, partition, ring.table[partition.index()].len() as u8)
+        });
+        fallbacks.copied().collect()
     }
 
     /// The replica history of the next ring, if its replica count is `replicas`.
@@ -195,7 +211,8 @@ impl Ring {
         lowest.min(self.current_replicas())
     }
 
-    /// The replica count, or the fewest owners that a cancellation has left to a partition.
+    /// The replica count, or the fewest owners that a cancellation has left to a partition. Meant for the ring of
+    /// one region.
     pub fn current_replicas(&self) -> u8 {
         // A ring that decides a conversion keeps the short lists, but not the cancellation.
         let lists = self
@@ -205,14 +222,18 @@ impl Ring {
         lists.map(|owners| owners.len() as u8).fold(self.replicas, u8::min)
     }
 
-    /// The number of owners that each partition should have.
+    /// The number of owners that each partition should have, in all regions together.
     pub fn target_replicas(&self) -> usize {
-        self.members.len().min(self.replicas.into())
+        self.region_rings().map(|ring| ring.members.len().min(self.replicas.into())).sum()
     }
 
-    /// How often a member has been removed. Never decreases from one ring to the next.
+    /// How often a member has been removed. Never decreases from one ring to the next. In the ring of one region,
+    /// only that region's members count.
     pub fn removal_count(&self) -> u64 {
-        self.reinstated.saturating_add(self.removed.len() as u64)
+        match self.regions[..] {
+            [Region { removals: Some(removals), .. }] => removals,
+            _ => self.reinstated.saturating_add(self.removed.len() as u64),
+        }
     }
 
     /// How many members form a majority. The dead owners that a cancellation has kept don't vote.

@@ -170,11 +170,12 @@ impl StepContext<'_> {
     }
 
     /// Whether the peer is connected and has capacity for another delivery, and the background budget allows
-    /// one. Read repairs bypass the budget, because they are small and part of a request.
+    /// one. Read repairs and writes for other regions bypass the budget, because they are part of a request.
     pub fn may_deliver(&mut self, to: NodeId, reason: DeliveryReason) -> bool {
         self.peers.is_connected(to)
             && self.deliveries.has_capacity(to, self.peers.scale(to))
-            && (reason == DeliveryReason::ReadRepair || self.budget.allows(self.now.instant))
+            && (matches!(reason, DeliveryReason::ReadRepair | DeliveryReason::Region)
+                || self.budget.allows(self.now.instant))
     }
 
     /// Sends a state to a replica that is missing it, if [`Self::may_deliver`] allows. Returns whether it was
@@ -192,7 +193,9 @@ impl StepContext<'_> {
             return false;
         }
         let now = self.now.instant;
-        self.budget.spend(now, state.as_bytes().len() as u64);
+        if reason != DeliveryReason::Region {
+            self.budget.spend(now, state.as_bytes().len() as u64);
+        }
         let request = self.ids.next();
         let delivery = Delivery {
             to,
@@ -205,6 +208,7 @@ impl StepContext<'_> {
         self.deliveries.start(request, delivery);
         let purpose = match reason {
             DeliveryReason::Hint { owner } if owner != to => Purpose::Hint { owner },
+            DeliveryReason::Region => Purpose::Write,
             _ => Purpose::Repair,
         };
         let message = ShardMessage::Replicate {

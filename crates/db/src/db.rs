@@ -12,7 +12,7 @@ use stator_core::protocol::request::{
     GetResponse, ListPage, ListRequest, NewValue, Operation, Precedence, PutRequest, PutResponse,
     RequestError, Response, StrongRequest, StrongResponse,
 };
-use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
+use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
 use stator_core::time::{Instant, MAX_CLOCK_SKEW, WallTime};
 use stator_core::token::PartitionCount;
 use stator_core::types::TypeError;
@@ -31,7 +31,7 @@ pub struct Db<'a> {
     /// Present if all operations share one deadline. The first operation sets it.
     deadline: Option<OnceLock<Instant>>,
     pub(crate) max_value_bytes: usize,
-    pub(crate) quorum: QuorumOptions,
+    pub(crate) quorum: QuorumSettings,
     pub(crate) budget: &'a RequestBudget,
 }
 
@@ -57,7 +57,7 @@ impl<'a> Db<'a> {
     /// can be read or written in many steps.
     #[inline]
     pub fn new(node: &'a dyn Node, timeout: Duration, max_value_bytes: usize) -> Self {
-        let quorum = QuorumOptions::default();
+        let quorum = QuorumSettings::default();
         Self { node, timeout, deadline: None, max_value_bytes, quorum, budget: &UNMETERED }
     }
 
@@ -79,7 +79,7 @@ impl<'a> Db<'a> {
     }
 
     #[must_use]
-    pub fn with_quorum(self, quorum: QuorumOptions) -> Self {
+    pub fn with_quorum(self, quorum: QuorumSettings) -> Self {
         Self { quorum, ..self }
     }
 
@@ -157,6 +157,15 @@ impl<'a> Db<'a> {
         mode.unwrap_or_default() == QuorumMode::Sloppy
             && self.quorum.r.is_none()
             && self.quorum.pr.is_none()
+    }
+
+    /// Whether writes wait for other regions.
+    pub(crate) fn waits_for_regions(&self, bucket: &BucketName) -> bool {
+        let view = self.node.view();
+        let level =
+            || self.quorum.region_confirms.or(view.bucket(bucket).mutable.quorum.region_confirms);
+        view.ring.as_ref().is_some_and(|ring| ring.has_several_regions())
+            && !matches!(level(), None | Some(Level::One | Level::Count(1)))
     }
 
     /// When the bucket was last dropped, if that is known. A time from a clock that was ahead is ignored, since it would
@@ -255,7 +264,7 @@ impl<'a> Db<'a> {
             // The client may not be allowed to read.
             let unrestricted = self.node.unrestricted();
             let node = unrestricted.as_deref().map_or(self.node, |node| node as &dyn Node);
-            let quorum = QuorumOptions { r: Some(level), ..QuorumOptions::default() };
+            let quorum = QuorumSettings { r: Some(level), ..QuorumSettings::default() };
             let read = Operation::Get { key: request.key.clone(), quorum, with_context: false };
             // If this fails, the next attempt is refused too.
             let _ = node.request(read, self.remaining() / 4).await;

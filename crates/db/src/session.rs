@@ -11,7 +11,7 @@
 use stator_core::object::ObjectKey;
 use stator_core::object::context::ContextError;
 use stator_core::protocol::request::{GetResponse, RequestError};
-use stator_core::quorum::{Level, QuorumOptions};
+use stator_core::quorum::{Level, QuorumSettings};
 
 use crate::{Db, Error};
 
@@ -31,7 +31,7 @@ impl Db<'_> {
             return Ok(Some(reply));
         }
         let all_replicas_db =
-            self.clone().with_quorum(QuorumOptions { r: Some(Level::All), ..self.quorum });
+            self.clone().with_quorum(QuorumSettings { r: Some(Level::All), ..self.quorum });
         let reply = match all_replicas_db.get(key).await {
             Err(error) if error.is_unavailable() => return Ok(None),
             reply => reply?,

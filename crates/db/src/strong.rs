@@ -18,7 +18,7 @@ use stator_core::protocol::request::{
     ClientResult, Operation, ReplicaCounts, RequestError, Response, StrongOutcome, StrongRequest,
     StrongResponse,
 };
-use stator_core::quorum::QuorumOptions;
+use stator_core::quorum::QuorumSettings;
 use stator_core::ring::view::View;
 use stator_core::strong::{Change, Condition, RETRY_WINDOW, Revision, Work, Write};
 use stator_core::time::{Instant, WallTime};
@@ -147,7 +147,7 @@ impl Db<'_> {
     /// before reading the request body.
     #[inline]
     pub fn check_quorum(&self, key: &ObjectKey) -> Result<(), Error> {
-        if key.bucket().is_strong() && self.quorum != QuorumOptions::default() {
+        if key.bucket().is_strong() && self.quorum != QuorumSettings::default() {
             return Err(RequestError::MajorityOnly.into());
         }
         Ok(())

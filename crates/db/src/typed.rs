@@ -17,7 +17,7 @@ use stator_core::protocol::members::IndexQuery;
 use stator_core::protocol::request::{
     GetResponse, ListEntry, ListPage, ListPosition, ListRequest, MemberListing, RequestError,
 };
-use stator_core::quorum::{Level, QuorumOptions};
+use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::types::{Document, Head, Kind, Rank, Score, ScoreRange, TypeError, member_value};
 
 pub use self::update::UpdateOutcome;
@@ -305,7 +305,7 @@ impl<'a> TypedObject<'a> {
                 page => return page,
             }
         }
-        let quorum = QuorumOptions { r: Some(Level::One), ..request.quorum };
+        let quorum = QuorumSettings { r: Some(Level::One), ..request.quorum };
         db.list(ListRequest { quorum, ..request }).await
     }
 

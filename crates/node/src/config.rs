@@ -53,6 +53,8 @@ pub struct NodeConfig {
     pub advertise: Addresses,
     /// The node's failure domain.
     pub zone: String,
+    /// The node's region. Required to join a cluster that has several.
+    pub region: Option<String>,
     pub weight: Weight,
     /// Q, the number of partitions, if the node founds a cluster.
     pub partitions: PartitionCount,

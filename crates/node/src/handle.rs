@@ -295,6 +295,12 @@ impl NodeHandle {
                 },
             ));
         }
+        if !view.is_in_service(view.region) {
+            return not_ready(
+                "this node's region doesn't have all data: it serves requests once its join is settled, which \
+                 `stator cluster status` shows",
+            );
+        }
         if !shared.gate.is_open() {
             return peers_unreachable("not every member has been contacted yet");
         }

@@ -425,7 +425,9 @@ impl Counters {
 /// Counts an error that is due to missing replicas.
 fn record_shortfall(error: &RequestError, unreachable: &AtomicU64, timed_out: &AtomicU64) {
     match error {
-        RequestError::NotEnoughReplicas { .. } => add(unreachable, 1),
+        RequestError::NotEnoughReplicas { .. } | RequestError::NotEnoughRegions { .. } => {
+            add(unreachable, 1);
+        }
         error if error.is_timeout() => add(timed_out, 1),
         _ => {}
     }

@@ -1,11 +1,11 @@
 //! How many more node or zone failures the cluster can survive, as seen by one node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use stator_core::identity::NodeId;
 use stator_core::protocol::status::ShardStatus;
 use stator_core::ring::view::View;
-use stator_core::ring::{Copies, Ring, Tolerance, tolerance};
+use stator_core::ring::{Copies, Member, Ring, Tolerance, tolerance};
 use stator_core::token::Partition;
 
 /// How many failures the cluster can tolerate while every partition keeps enough in-sync replicas.
@@ -13,8 +13,8 @@ use stator_core::token::Partition;
 pub(crate) struct FaultTolerance {
     /// How many failures can be tolerated without losing a partition's last replica.
     pub(crate) data: Tolerance,
-    /// How many failures can be tolerated without losing a majority, which requests with the default quorum
-    /// need in order to avoid fallbacks.
+    /// How many failures can be tolerated without losing a majority. Strong keys need one of all owners, and
+    /// requests with the default quorum need one in this node's region to avoid fallbacks.
     pub(crate) quorum: Tolerance,
     /// The number of this node's partitions with too few in-sync replicas.
     pub(crate) under_replicated: usize,
@@ -23,32 +23,44 @@ pub(crate) struct FaultTolerance {
 impl FaultTolerance {
     /// Computes the tolerance from the newest ring and this node's knowledge of the replicas.
     pub(crate) fn new(ring: &Ring, view: &View, shards: &ShardStatus) -> Self {
-        let copies =
-            || ring.partitions.all().map(|partition| copies(ring, view, shards, partition));
+        // Two regions may use the same names for zones.
+        let zone = |(&node, member): (&NodeId, &Member)| {
+            (node, format!("{}/{}", member.region.0, member.zone))
+        };
+        let zones: BTreeMap<NodeId, String> = ring.members.iter().map(zone).collect();
+        let copies = |counts: fn(&View, NodeId) -> bool| {
+            let zones = &zones;
+            ring.partitions.all().map(move |partition| {
+                let in_sync = in_sync_replicas(ring, view, shards, partition).into_iter();
+                let zones = in_sync
+                    .filter(|&node| counts(view, node))
+                    .filter_map(|node| Some(&**zones.get(&node)?));
+                // While a partition moves, requests need a quorum of the owners that serve reads.
+                let owners =
+                    &view.placement(ring, partition, None).read_ring.table[partition.index()];
+                Copies {
+                    zones: zones.collect(),
+                    target: owners.iter().filter(|&&node| counts(view, node)).count(),
+                }
+            })
+        };
+        let mut quorum =
+            tolerance(copies(|view, node| !view.is_in_other_region(node)), ring.replicas / 2 + 1);
+        if ring.has_several_regions() {
+            let overall = tolerance(copies(|_, _| true), ring.target_replicas() as u8 / 2 + 1);
+            quorum = if view.is_in_service(view.region) { quorum.min(overall) } else { overall };
+        }
         let local_partitions = shards.partitions.keys();
         let under_replicated = local_partitions.filter(|&&partition| {
             in_sync_replicas(ring, view, shards, partition).len()
                 < ring.table[partition.index()].len()
         });
         Self {
-            data: tolerance(copies(), 1),
-            quorum: tolerance(copies(), ring.replicas / 2 + 1),
+            data: tolerance(copies(|_, _| true), 1),
+            quorum,
             under_replicated: under_replicated.count(),
         }
     }
-}
-
-fn copies<'a>(
-    ring: &'a Ring,
-    view: &View,
-    shards: &ShardStatus,
-    partition: Partition,
-) -> Copies<'a> {
-    let nodes = in_sync_replicas(ring, view, shards, partition);
-    let zones = nodes.iter().filter_map(|node| Some(ring.members.get(node)?.zone.as_str()));
-    // While a partition moves, requests need a quorum of the owners that serve reads.
-    let read_ring = view.placement(ring, partition, None).read_ring;
-    Copies { zones: zones.collect(), target: read_ring.table[partition.index()].len() }
 }
 
 /// The nodes with a complete copy of a partition, as far as this node knows. These are the owners that serve

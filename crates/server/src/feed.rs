@@ -75,8 +75,7 @@ impl Feed {
 
     fn step(&mut self) -> Result<(), FeedError> {
         let view = self.backend.view();
-        // Fail if this node has left the cluster, because it no longer learns of new members.
-        let ring = view.ring_as_member().ok_or(FeedError::Unreadable(RequestError::NotMember))?;
+        let ring = view.ring_for_feed().ok_or(FeedError::Unreadable(RequestError::NotMember))?;
         self.reader.check_view(&view)?;
         for (tag, operation) in self.reader.step(self.now(), ring)? {
             let (backend, timeout) = (Arc::clone(&self.backend), self.timeout);

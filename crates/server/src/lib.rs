@@ -24,6 +24,7 @@ mod locate;
 mod member_state;
 mod memory;
 pub mod native;
+mod regions;
 pub mod resp;
 mod socket;
 pub mod tls;

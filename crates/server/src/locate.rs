@@ -9,19 +9,24 @@ use stator_core::ring::view::View;
 
 use crate::member_state::state_name;
 
-/// Locates an object according to `view`. Returns `None` if the view has no ring.
-pub(crate) fn location(view: &View, key: &ObjectKey) -> Option<LocateDocument> {
+/// Locates an object in this node's region, or in all. Returns `None` if the view has no ring.
+pub(crate) fn location(view: &View, key: &ObjectKey, all_regions: bool) -> Option<LocateDocument> {
     let ring = view.ring.as_ref()?;
     let n = view.bucket(key.bucket()).fixed.n;
     let partition = ring.partition_of(key.token());
-    let describe =
-        |nodes: &[NodeId]| nodes.iter().map(|&node| located_node(view, ring, node)).collect();
+    let regions =
+        ring.regions.iter().map(|region| region.id).filter(|&id| all_regions || id == view.region);
+    let describe = |&node| located_node(view, ring, node);
     Some(LocateDocument {
         token: key.token().to_string(),
         partition: partition.get(),
         ring_version: ring.version.0,
-        primaries: describe(ring.primaries(partition, n)),
-        fallbacks: describe(ring.fallbacks(partition, n)),
+        primaries: regions
+            .clone()
+            .flat_map(|id| ring.primaries(id, partition, n))
+            .map(describe)
+            .collect(),
+        fallbacks: regions.flat_map(|id| ring.fallbacks(id, partition, n)).map(describe).collect(),
     })
 }
 

@@ -7,16 +7,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use stator_core::object::context::SealedContext;
-use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
+use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
 
 use crate::history::Seen;
 use crate::layout::Layout;
 use crate::rng::{Chance, Rng};
 
 /// Returns the quorum for the final reads, which query all replicas.
-pub(crate) fn read_all_quorum() -> QuorumOptions {
+pub(crate) fn read_all_quorum() -> QuorumSettings {
     let (all, mode) = (Some(Level::All), Some(QuorumMode::Strict));
-    QuorumOptions { r: all, pr: all, mode, ..QuorumOptions::default() }
+    QuorumSettings { r: all, pr: all, mode, ..QuorumSettings::default() }
 }
 
 /// How a client behaves.
@@ -88,7 +88,7 @@ pub struct PlannedCall {
     pub node: usize,
     pub action: Action,
     /// The requested quorum.
-    pub quorum: QuorumOptions,
+    pub quorum: QuorumSettings,
     /// The request timeout.
     pub timeout: Duration,
 }
@@ -146,8 +146,9 @@ impl Client {
         let call = match self.retry.take() {
             Some(call) => {
                 // `replicas` may have been lowered since the first attempt.
-                let is_possible = layout.properties(call.key).fixed.n >= 3;
-                let quorum = if is_possible { call.quorum } else { QuorumOptions::default() };
+                let is_possible = layout.properties(call.key).fixed.n >= 3
+                    && (!layout.has_regions || layout.replicas(call.key) >= 3);
+                let quorum = if is_possible { call.quorum } else { QuorumSettings::default() };
                 PlannedCall { node: self.rng.index(layout.nodes.len()), quorum, ..call }
             }
             None => self.new_call(layout),
@@ -167,7 +168,10 @@ impl Client {
             key,
             node: self.rng.index(layout.nodes.len()),
             action,
-            quorum: self.pick_quorum(layout.replicas(key)),
+            quorum: QuorumSettings {
+                region_confirms: self.pick_region_confirms(layout),
+                ..self.pick_quorum(layout.replicas(key))
+            },
             timeout: Duration::from_millis(*self.rng.pick(&timeouts)),
         }
     }
@@ -221,22 +225,27 @@ impl Client {
         }
     }
 
+    fn pick_region_confirms(&mut self, layout: &Layout) -> Option<Level> {
+        let choices = [None, None, None, Some(Level::Count(2)), Some(Level::All)];
+        layout.has_regions.then(|| *self.rng.pick(&choices)).flatten()
+    }
+
     /// Draws a quorum that `n` replicas can meet.
-    fn pick_quorum(&mut self, n: u8) -> QuorumOptions {
-        let default = QuorumOptions::default();
+    fn pick_quorum(&mut self, n: u8) -> QuorumSettings {
+        let default = QuorumSettings::default();
         if self.behavior == Behavior::Shopper || n < 3 || self.rng.roll(Chance::percent(50)) {
             return default;
         }
         let count = |number| Some(Level::Count(number));
         let strict = Some(QuorumMode::Strict);
         let choices = [
-            QuorumOptions { r: count(1), w: count(3), mode: strict, ..default },
-            QuorumOptions { r: count(3), w: count(1), mode: strict, ..default },
-            QuorumOptions { r: count(2), w: count(2), mode: strict, ..default },
-            QuorumOptions { r: count(3), w: count(3), dw: count(1), mode: strict, ..default },
-            QuorumOptions { r: count(1), w: count(1), ..default },
-            QuorumOptions { w: count(3), dw: count(2), pw: count(2), ..default },
-            QuorumOptions { pr: count(2), w: count(2), dw: count(1), ..default },
+            QuorumSettings { r: count(1), w: count(3), mode: strict, ..default },
+            QuorumSettings { r: count(3), w: count(1), mode: strict, ..default },
+            QuorumSettings { r: count(2), w: count(2), mode: strict, ..default },
+            QuorumSettings { r: count(3), w: count(3), dw: count(1), mode: strict, ..default },
+            QuorumSettings { r: count(1), w: count(1), ..default },
+            QuorumSettings { w: count(3), dw: count(2), pw: count(2), ..default },
+            QuorumSettings { pr: count(2), w: count(2), dw: count(1), ..default },
         ];
         *self.rng.pick(&choices)
     }

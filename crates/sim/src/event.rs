@@ -308,7 +308,7 @@ impl fmt::Display for DisplayKey<'_> {
     }
 }
 
-struct DisplayQuorum<'a>(&'a stator_core::quorum::QuorumOptions);
+struct DisplayQuorum<'a>(&'a stator_core::quorum::QuorumSettings);
 
 impl fmt::Display for DisplayQuorum<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

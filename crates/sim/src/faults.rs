@@ -14,6 +14,9 @@ use clap::ValueEnum;
 use crate::rng::{Chance, Rng};
 use crate::tuning::RoundFaults;
 
+/// The longest time for which a region is cut off.
+pub const MAX_REGION_CUT: Duration = Duration::from_secs(90);
+
 /// Returns the name used for an enum value, such as a fault, on the command line and in reports.
 pub fn name_of(value: &impl ValueEnum) -> String {
     value.to_possible_value().expect("no value is hidden").get_name().to_owned()
@@ -87,6 +90,12 @@ pub enum FaultKind {
     HungDisk,
     /// The wall clock of one member is a year ahead for a while.
     WrongClock,
+    /// A region can't reach the others.
+    RegionCut,
+    /// A region joins or leaves.
+    RegionChange,
+    /// All nodes of a region lose their disks.
+    RegionLoss,
 }
 
 impl FaultKind {
@@ -97,6 +106,10 @@ impl FaultKind {
     /// Whether the fault occurs only in lives that have operators.
     pub const fn needs_operators(self) -> bool {
         matches!(self, Self::RingChange | Self::WrongClock)
+    }
+
+    pub const fn needs_regions(self) -> bool {
+        matches!(self, Self::RegionCut | Self::RegionChange | Self::RegionLoss)
     }
 
     /// Whether the fault is drawn from a separate generator, so that it doesn't change the runs of stored
@@ -189,7 +202,8 @@ impl Faults {
         let mut separate_rng = rng.child("faults added later");
         let share = Chance::percent(*rng.pick(&[0, 15, 35, 60, 100]));
         let mut enabled = BTreeMap::new();
-        for kind in FaultKind::all().filter(|kind| !kind.targets_rounds()) {
+        for kind in FaultKind::all().filter(|kind| !kind.targets_rounds() && !kind.needs_regions())
+        {
             let rng = if kind.uses_separate_rng() { &mut separate_rng } else { &mut *rng };
             let is_selected = rng.roll(share);
             if is_selected && !kind.needs_operators() {
@@ -250,6 +264,15 @@ impl Faults {
         self.intervals.insert(FaultKind::RingChange, Duration::from_secs(15));
         self.enabled.insert(FaultKind::WrongClock, 0);
         self.intervals.insert(FaultKind::WrongClock, Duration::from_mins(1));
+        self
+    }
+
+    /// Adds a fault that concerns whole regions.
+    #[must_use]
+    pub fn with_region_fault(mut self, kind: FaultKind) -> Self {
+        self.enabled.insert(kind, 0);
+        self.intervals
+            .insert(kind, Duration::from_secs(if kind == FaultKind::RegionCut { 40 } else { 20 }));
         self
     }
 
@@ -315,10 +338,14 @@ impl Faults {
         }
     }
 
-    /// The maximum duration of a network cut. A frame held back by a cut is late by at most this plus its own
-    /// delay, and the final healing phase waits that long.
+    /// The maximum duration of a network cut between single nodes.
     pub const fn max_cut(&self) -> Duration {
         self.max_cut
+    }
+
+    /// How long any cut may hold back a frame. The final healing phase waits that long.
+    pub fn max_hold(&self) -> Duration {
+        if self.is_enabled(FaultKind::RegionCut) { MAX_REGION_CUT } else { self.max_cut }
     }
 
     /// The minimum and maximum downtime of a crashed node.

@@ -16,6 +16,7 @@
 mod bits;
 mod read;
 
+use crate::network::Site;
 use crate::payload::CallId;
 use crate::redis::CommandHistory;
 use crate::strong::StrongHistory;
@@ -87,6 +88,8 @@ pub struct Call {
     pub client: usize,
     /// The index of the node that was called.
     pub node: usize,
+    /// That node's site.
+    pub site: Site,
     pub started_at: Instant,
     /// When the client learned the outcome.
     pub ended_at: Option<Instant>,
@@ -117,6 +120,8 @@ pub struct RequiredAcks {
     pub dw: u8,
     /// The number of acknowledgements from primaries.
     pub pw: u8,
+    /// The number of regions in which it needed them.
+    pub regions: u8,
     pub mode: QuorumMode,
 }
 
@@ -154,6 +159,8 @@ pub struct Write {
     pub primaries_at_ack: Option<u8>,
     /// The lowest replica count of any ring in use before the acknowledgement.
     pub replicas_at_ack: u8,
+    /// The number of regions that the coordinator reported when it acknowledged the write.
+    pub regions_at_ack: u8,
     /// Whether a fault has destroyed the only durable copy, which voids all guarantees for the write.
     pub destroyed: bool,
     /// For a delete, when its tombstone was first collected by any replica. From then on the tombstone may or
@@ -254,6 +261,7 @@ pub struct CallStart {
     pub client: usize,
     /// The index of the node called.
     pub node: usize,
+    pub site: Site,
     pub at: Instant,
 }
 
@@ -334,6 +342,7 @@ impl History {
             responses_at_ack: None,
             primaries_at_ack: None,
             replicas_at_ack: u8::MAX,
+            regions_at_ack: 0,
             destroyed: false,
             collected_at: None,
         });
@@ -360,11 +369,12 @@ impl History {
     }
 
     fn start_call(&mut self, start: CallStart, kind: CallKind) -> CallId {
-        let CallStart { key, client, node, at } = start;
+        let CallStart { key, client, node, site, at } = start;
         self.calls.push(Call {
             key,
             client,
             node,
+            site,
             started_at: at,
             ended_at: None,
             kind,

@@ -11,13 +11,13 @@ use stator_core::identity::{ClusterId, NodeId};
 use stator_core::lifecycle::Databases;
 use stator_core::object::context::{ContextKey, Sealer};
 use stator_core::object::{BucketName, ConflictRule, Key, ObjectKey};
-use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
-use stator_core::ring::{Member, Ring, RingVersion, Walks, Weight};
+use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
+use stator_core::ring::{Member, Region, RegionId, Ring, RingCache, RingVersion, Weight};
 use stator_core::time::Stamp;
 use stator_core::token::{Partition, PartitionCount};
 
 use crate::history::KeyHistory;
-use crate::network::ZONES;
+use crate::network::{Site, ZONES};
 use crate::rng::Rng;
 
 /// The fixed configuration of a run.
@@ -27,6 +27,12 @@ pub struct Layout {
     pub nodes: Vec<NodeId>,
     /// Each node's number of shards.
     pub shards: Vec<u8>,
+    /// Whether the nodes are configured with regions.
+    pub has_regions: bool,
+    /// Each node's site.
+    pub sites: Vec<Site>,
+    /// The number of sites in the first ring.
+    pub initial_sites: usize,
     /// The ring that all nodes know.
     pub ring: Arc<Ring>,
     /// The buckets that exist from the start.
@@ -56,6 +62,9 @@ impl Layout {
         Self {
             nodes: ids,
             shards,
+            has_regions: false,
+            sites: vec![0; nodes],
+            initial_sites: 1,
             ring,
             buckets,
             sealer,
@@ -64,12 +73,35 @@ impl Layout {
         }
     }
 
-    /// Adds nodes that are not members of the ring yet.
+    /// Generates a cluster with regions of these sizes.
+    pub fn with_regions(sizes: &[usize], replicas: u8, rng: &mut Rng) -> Self {
+        let base = Self::with_replicas(sizes.iter().sum(), replicas, rng);
+        let sites: Vec<Site> =
+            sizes.iter().enumerate().flat_map(|(site, &size)| vec![site; size]).collect();
+        let mut ring = Ring::clone(&base.ring);
+        let removals = (sizes.len() > 1).then_some(0);
+        let region = |site| Region { id: RegionId(site as u32), name: site_name(site), removals };
+        ring.regions = (0..sizes.len()).map(region).collect();
+        for (id, member) in &mut ring.members {
+            member.region = RegionId(sites[base.index_of(*id)] as u32);
+        }
+        for owners in &mut ring.table {
+            let regions = sizes.iter().scan(0, |end, size| {
+                *end += size;
+                Some(&base.nodes[*end - size..*end])
+            });
+            *owners = regions.flat_map(|nodes| random_owners(nodes, replicas, rng)).collect();
+        }
+        Self { has_regions: true, sites, initial_sites: sizes.len(), ring: Arc::new(ring), ..base }
+    }
+
+    /// Adds a node at each of these sites that is not a member of the ring yet.
     #[must_use]
-    pub fn with_spares(mut self, spares: usize, rng: &mut Rng) -> Self {
-        for _ in 0..spares {
+    pub fn with_spares(mut self, sites: impl IntoIterator<Item = Site>, rng: &mut Rng) -> Self {
+        for site in sites {
             self.nodes.push(NodeId::new(rng.bits()));
             self.shards.push(*rng.pick(&[1, 1, 2, 4]));
+            self.sites.push(site);
         }
         self
     }
@@ -100,6 +132,9 @@ impl Layout {
         let key = Key::new(Bytes::from_static(b"k")).expect("the key is short");
         Self {
             shards: vec![1; nodes],
+            has_regions: false,
+            sites: vec![0; nodes],
+            initial_sites: 1,
             ring,
             buckets: Arc::default(),
             sealer,
@@ -123,13 +158,46 @@ impl Layout {
         self.buckets.get(bucket).map_or_else(defaults, |fact| fact.properties(ring))
     }
 
-    pub fn primaries_in<'a>(&self, ring: &'a Ring, key: usize) -> &'a [NodeId] {
-        let partition = ring.partition_of(self.keys[key].token());
-        ring.primaries(partition, self.properties_in(ring, key).fixed.n)
+    pub fn site_of(&self, node: NodeId) -> Site {
+        self.sites[self.index_of(node)]
     }
 
+    /// The last site. If the ring changes, it starts without members.
+    pub fn spare_site(&self) -> Site {
+        self.sites.iter().copied().max().unwrap_or_default()
+    }
+
+    /// The region in a node's configuration.
+    pub fn region_name(&self, node: usize) -> Option<String> {
+        self.has_regions.then(|| site_name(self.sites[node]))
+    }
+
+    /// A site's region in a ring, unless it has no members there.
+    pub fn region_in(&self, ring: &Ring, site: Site) -> Option<RegionId> {
+        if self.has_regions { ring.find_region(&site_name(site)) } else { Some(RegionId::FIRST) }
+    }
+
+    /// A key's primaries at a site.
+    pub fn primaries_in<'a>(&self, ring: &'a Ring, site: Site, key: usize) -> &'a [NodeId] {
+        let (partition, n) =
+            (ring.partition_of(self.keys[key].token()), self.properties_in(ring, key).fixed.n);
+        self.region_in(ring, site).map_or(&[], |region| ring.primaries(region, partition, n))
+    }
+
+    /// A key's replica count at each site that has replicas.
+    pub fn replica_counts<'a>(
+        &'a self,
+        ring: &'a Ring,
+        key: usize,
+    ) -> impl Iterator<Item = u8> + 'a {
+        let counts =
+            (0..=self.spare_site()).map(move |site| self.primaries_in(ring, site, key).len() as u8);
+        counts.filter(|&count| count > 0)
+    }
+
+    /// A key's lowest replica count at any site.
     pub fn replicas(&self, key: usize) -> u8 {
-        self.primaries_in(&self.ring, key).len() as u8
+        self.replica_counts(&self.ring, key).min().unwrap_or_default()
     }
 
     /// Creates an empty history for each key.
@@ -160,17 +228,22 @@ pub const DEFAULT_REPLICAS: u8 = 3;
 /// Builds a ring with a random preference list for each partition.
 fn random_ring(ids: &[NodeId], replicas: u8, rng: &mut Rng) -> Ring {
     let partitions = PartitionCount::new(*rng.pick(&[1, 8, 16, 64])).expect("a power of two");
-    let mut table = Vec::new();
-    for _ in partitions.all() {
-        let mut order = ids.to_vec();
-        for index in (1..order.len()).rev() {
-            order.swap(index, rng.index(index + 1));
-        }
-        order.truncate(replicas.into());
-        table.push(order);
-    }
+    let table = partitions.all().map(|_| random_owners(ids, replicas, rng)).collect();
     let cluster = ClusterId::new(u128::from(rng.bits()));
     build_ring(ids, partitions, replicas, cluster, table)
+}
+
+fn random_owners(ids: &[NodeId], replicas: u8, rng: &mut Rng) -> Vec<NodeId> {
+    let mut order = ids.to_vec();
+    for index in (1..order.len()).rev() {
+        order.swap(index, rng.index(index + 1));
+    }
+    order.truncate(replicas.into());
+    order
+}
+
+fn site_name(site: Site) -> String {
+    format!("r{}", site + 1)
 }
 
 fn build_ring(
@@ -183,17 +256,19 @@ fn build_ring(
     let member = |index: usize| Member {
         name: format!("n{}", index + 1),
         zone: format!("z{}", index % ZONES),
+        region: RegionId::FIRST,
         weight: Weight::DEFAULT,
     };
 
     Ring {
-        walks: Walks::default(),
+        cache: RingCache::default(),
         table,
         cluster,
         version: RingVersion(1),
         replicas: replicas.min(ids.len() as u8),
         replica_history: None,
         partitions,
+        regions: vec![Region::default()],
         members: ids.iter().enumerate().map(|(index, &id)| (id, member(index))).collect(),
         removed: BTreeSet::new(),
         dead: BTreeSet::new(),
@@ -210,27 +285,27 @@ fn bucket_name(name: &'static str) -> BucketName {
 }
 
 /// Quorums with which every read sees every acknowledged write, whatever `replicas` is.
-pub fn overlapping_quorums() -> QuorumOptions {
+pub fn overlapping_quorums() -> QuorumSettings {
     let (majority, mode) = (Some(Level::Quorum), Some(QuorumMode::Strict));
-    QuorumOptions { r: majority, w: majority, mode, ..QuorumOptions::default() }
+    QuorumSettings { r: majority, w: majority, mode, ..QuorumSettings::default() }
 }
 
 /// Returns the preconfigured buckets. `default` is left out, so that its first write creates it.
 fn buckets(creator: NodeId, replicas: u8) -> BTreeMap<BucketName, BucketFact> {
     let strict = overlapping_quorums();
-    let quick = QuorumOptions {
+    let quick = QuorumSettings {
         r: Some(Level::One),
         w: Some(Level::Quorum),
         dw: Some(Level::One),
-        ..QuorumOptions::default()
+        ..QuorumSettings::default()
     };
     let rows = [
         ("strict", replicas, ConflictRule::Siblings, strict, 100),
         ("quick", replicas, ConflictRule::Siblings, quick, 5),
-        ("redis.0", replicas, ConflictRule::LastWriteWins, QuorumOptions::default(), 100),
+        ("redis.0", replicas, ConflictRule::LastWriteWins, QuorumSettings::default(), 100),
         ("redis.1", replicas, ConflictRule::LastWriteWins, strict, 100),
-        ("pairs", replicas.min(2), ConflictRule::Siblings, QuorumOptions::default(), 100),
-        ("single", 1, ConflictRule::Siblings, QuorumOptions::default(), 100),
+        ("pairs", replicas.min(2), ConflictRule::Siblings, QuorumSettings::default(), 100),
+        ("single", 1, ConflictRule::Siblings, QuorumSettings::default(), 100),
     ];
     let created = (Stamp::default(), creator);
     let fact = |n, conflicts, quorum, max_siblings| BucketFact {

@@ -94,6 +94,7 @@ impl Member {
             nonce: self.nonce(index, boot),
             name: format!("n{}", index + 1),
             zone: format!("z{}", index % 3),
+            region: layout.region_name(index),
             weight: Weight::DEFAULT,
             addresses: Addresses { peer: format!("n{}", index + 1), ..Addresses::default() },
             seeds: Vec::new(),

@@ -5,7 +5,7 @@
 //! Each frame has its own delay. Unlike in TCP, frames may be lost, duplicated, delayed for seconds or
 //! reordered even on healthy connections. A cut link either drops a frame or holds it until the link heals,
 //! as TCP does with unacknowledged bytes. A frame reaches only the process that it was sent to, never a later
-//! incarnation. Frames between zones may have extra latency.
+//! incarnation. Frames between zones or regions may have extra latency.
 
 use std::time::Duration;
 
@@ -18,6 +18,9 @@ use crate::rng::{Chance, Rng};
 pub const ZONES: usize = 3;
 /// The maximum delay of a late duplicate.
 const MAX_DUPLICATE_DELAY: Duration = Duration::from_secs(30);
+
+/// A region's number in a run. Unlike its id, it is known before the region joins.
+pub type Site = usize;
 
 /// One direction of the link between two nodes, which are given by index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,18 +43,35 @@ pub struct Network {
     pub zone_delay: Duration,
     /// The number of frames that were delayed by `zone_delay`.
     pub cross_zone_frames: u64,
+    /// Each node's site. Empty without regions.
+    sites: Vec<Site>,
+    /// The additional delay of a frame between regions.
+    pub region_delay: Duration,
 }
 
 impl Network {
     /// A network without cuts.
     pub const fn new(rng: Rng) -> Self {
-        Self { rng, cuts: Vec::new(), zone_delay: Duration::ZERO, cross_zone_frames: 0 }
+        Self {
+            rng,
+            cuts: Vec::new(),
+            zone_delay: Duration::ZERO,
+            cross_zone_frames: 0,
+            sites: Vec::new(),
+            region_delay: Duration::ZERO,
+        }
     }
 
     /// Creates a network with a random round-trip time of up to 100 ms between zones.
     pub fn with_zone_delay(rng: Rng) -> Self {
         let millis = *rng.child("distance").pick(&[0, 0, 5, 35, 35, 50]);
         Self { zone_delay: Duration::from_millis(millis), ..Self::new(rng) }
+    }
+
+    /// Creates a network with a random round-trip time of up to 300 ms between regions.
+    pub fn with_regions(rng: Rng, sites: Vec<Site>) -> Self {
+        let millis = *rng.child("distance").pick(&[1, 35, 35, 75, 150]);
+        Self { sites, region_delay: Duration::from_millis(millis), ..Self::new(rng) }
     }
 
     /// Cuts one direction of a link until the given time.
@@ -131,6 +151,9 @@ impl Network {
         if direction.from % ZONES != direction.to % ZONES && !self.zone_delay.is_zero() {
             self.cross_zone_frames += 1;
             delay += self.zone_delay;
+        }
+        if self.sites.get(direction.from) != self.sites.get(direction.to) {
+            delay += self.region_delay;
         }
         let mut arrivals = vec![start.after(delay)];
         if self.rng.roll(network.duplication) {

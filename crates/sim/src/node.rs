@@ -258,6 +258,7 @@ impl Node {
             self.suspected.iter().map(|(&index, &suspicion)| (layout.nodes[index], suspicion));
         View {
             ring: Some(Arc::clone(&layout.ring)),
+            region: layout.ring.region_of(layout.nodes[self.index]).unwrap_or_default(),
             buckets: Arc::clone(&layout.buckets),
             lifecycles: Arc::clone(&self.lifecycles),
             suspected: Arc::new(suspected.collect()),

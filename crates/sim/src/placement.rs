@@ -7,6 +7,16 @@ use stator_core::ring::Ring;
 
 /// Returns the violations in a ring's table.
 pub(crate) fn check(ring: &Ring) -> Vec<&'static str> {
+    let is_grouped = |owners: &Vec<NodeId>| owners.is_sorted_by_key(|&owner| ring.region_of(owner));
+    let are_members =
+        |owners: &Vec<NodeId>| owners.iter().all(|owner| ring.members.contains_key(owner));
+    if !ring.table.iter().all(|owners| are_members(owners) && is_grouped(owners)) {
+        return vec!["does not list a partition's owners region by region"];
+    }
+    ring.region_rings().flat_map(check_region).collect()
+}
+
+fn check_region(ring: &Ring) -> Vec<&'static str> {
     let copies = ring.members.len().min(usize::from(ring.replicas));
     let is_complete = |owners: &Vec<NodeId>| {
         let members: BTreeSet<_> =

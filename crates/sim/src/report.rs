@@ -120,6 +120,8 @@ fn ring_changes(stats: &RunStats) -> BTreeMap<&'static str, u64> {
         ("replicas_raised", stats.replicas_raised),
         ("replicas_lowered", stats.replicas_lowered),
         ("rebalanced", stats.rebalanced),
+        ("regions_joined", stats.regions_joined),
+        ("regions_removed", stats.regions_removed),
         ("distant_frames", stats.cross_zone_frames),
         ("told_to_wait", stats.commits_blocked),
         ("overtaken", stats.commits_overtaken),

@@ -33,6 +33,7 @@ mod operators;
 mod promises;
 mod reads;
 mod refusals;
+mod regions;
 mod rings;
 mod rollbacks;
 mod rounds;
@@ -57,6 +58,7 @@ use commands::CommandClients;
 use consumers::Consumers;
 use lifecycle::LifecycleWorkload;
 use losses::Loss;
+use regions::RegionPlan;
 use rollbacks::Snapshot;
 use rounds::Rounds;
 use sessions::Sessions;
@@ -77,7 +79,7 @@ use crate::faults::{FaultKind, Faults};
 use crate::history::{CallOutcome, History};
 use crate::layout::{DEFAULT_REPLICAS, Layout};
 use crate::members::Member;
-use crate::network::Network;
+use crate::network::{Network, Site};
 use crate::node::{Limits, Node};
 use crate::payload::CallId;
 use crate::queue::Queue;
@@ -114,8 +116,11 @@ pub enum Life {
     /// Adds listings and buckets that are dropped or made strong to elastic, or to swarm for every fourth
     /// seed
     Lifecycle,
-    /// All clients, operators and faults together, with small internal limits. Every fourth seed has a fixed ring
+    /// All clients, operators and faults together, with small internal limits. Every fourth seed has a fixed ring,
+    /// and two in seven have regions
     All,
+    /// Like all, but always with regions, which are cut off, join, leave and are destroyed
+    Regions,
     /// Like elastic, with members on older releases that are upgraded one by one. The seed chooses the release and
     /// the clients
     Upgrade,
@@ -124,7 +129,11 @@ pub enum Life {
 impl Life {
     /// Whether this life includes the clients and operators of `other`.
     fn includes(self, other: Self) -> bool {
-        self == other || self == Self::All
+        self == other || matches!(self, Self::All | Self::Regions)
+    }
+
+    const fn has_regions(self, seed: u64) -> bool {
+        matches!((self, seed % 7), (Self::Regions, _) | (Self::All, 3 | 6))
     }
 
     /// Returns the base life that this life extends with its own clients.
@@ -134,7 +143,9 @@ impl Life {
             Self::Strong | Self::Backups | Self::Types | Self::Commands if seed % 2 == 1 => {
                 Self::Swarm
             }
-            Self::Feed | Self::Lifecycle | Self::All if seed % 4 == 3 => Self::Swarm,
+            Self::Feed | Self::Lifecycle | Self::All | Self::Regions if seed % 4 == 3 => {
+                Self::Swarm
+            }
             _ => Self::Elastic,
         }
     }
@@ -142,6 +153,8 @@ impl Life {
     /// Whether this life can include the fault.
     pub const fn has_fault(self, kind: FaultKind) -> bool {
         match self {
+            Self::All | Self::Regions => true,
+            _ if kind.needs_regions() => false,
             Self::Elastic | Self::Users | Self::Upgrade => !kind.damages_data(),
             Self::Swarm | Self::Service | Self::TwoLosses => !kind.needs_operators(),
             Self::Strong
@@ -149,8 +162,7 @@ impl Life {
             | Self::Feed
             | Self::Types
             | Self::Commands
-            | Self::Lifecycle
-            | Self::All => true,
+            | Self::Lifecycle => true,
         }
     }
 }
@@ -211,6 +223,8 @@ pub struct World {
     data_loss_node: Option<usize>,
     /// Nodes on which faults may destroy copies without the usual one-node limit. Empty in most lives.
     victims: BTreeSet<usize>,
+    /// The site that a fault has destroyed, until the replicas have converged.
+    lost_site: Option<Site>,
     /// Partitions of lost stores that have not been refilled.
     lost_partitions: BTreeMap<(usize, Partition), Loss>,
     /// Damaged objects by node and key.
@@ -323,8 +337,17 @@ fn pick_two(nodes: usize, rng: &mut Rng) -> BTreeSet<usize> {
 }
 
 impl World {
-    fn new(mut config: RunConfig) -> Self {
-        let (life, has_all) = (config.life.base(config.seed), config.life == Life::All);
+    fn new(config: RunConfig) -> Self {
+        let mut rng = Rng::from_seed(config.seed).child("regions");
+        let regions = config.life.has_regions(config.seed).then(|| RegionPlan::random(&mut rng));
+        Self::with_regions(config, regions)
+    }
+
+    fn with_regions(mut config: RunConfig, regions: Option<RegionPlan>) -> Self {
+        let (life, has_all) = (config.life.base(config.seed), config.life.includes(Life::All));
+        // Only the checkers of plain and strong keys can excuse the writes that a lost region takes along.
+        let loses_region = regions.is_some_and(|regions| regions.is_destructible);
+        let includes = move |life: Life, other| life.includes(other) && !loses_region;
         if config.life == Life::Upgrade {
             (_, config.life) = upgrade::scenario(config.seed);
         }
@@ -342,23 +365,28 @@ impl World {
             .then(|| Users::new(rng.child("users")));
         let backups =
             config.life.includes(Life::Backups).then(|| Backups::new(rng.child("backups")));
-        let lifecycle = config
-            .life
-            .includes(Life::Lifecycle)
+        let lifecycle = includes(config.life, Life::Lifecycle)
             .then(|| LifecycleWorkload::new(rng.child("lifecycle")));
         let varies_limits = lifecycle.is_some();
         let typed =
-            TypedClients::new(config.life.includes(Life::Types), rng.child("typed clients"));
-        let commands =
-            CommandClients::new(config.life.includes(Life::Commands), rng.child("command clients"));
+            TypedClients::new(includes(config.life, Life::Types), rng.child("typed clients"));
+        let commands = CommandClients::new(
+            includes(config.life, Life::Commands),
+            rng.child("command clients"),
+        );
         let config = RunConfig { life, ..config };
         let mut size_rng = rng.child("size");
         let random_count = *size_rng.pick(&[3, 4, 5, 5, 5, 7]);
-        let count = config.nodes.unwrap_or(random_count).max(1);
+        let count = regions.map_or(config.nodes.unwrap_or(random_count).max(1), |regions| {
+            regions.sizes.iter().sum()
+        });
         let replicas = if has_all { *size_rng.pick(&[2, 3, 3, 3, 4, 5]) } else { DEFAULT_REPLICAS };
         let layout = match config.life {
+            life if let Some(regions) = regions => {
+                regions.layout(life == Life::Elastic, &mut rng.child("layout"))
+            }
             Life::Elastic => Layout::with_replicas(count, replicas, &mut rng.child("layout"))
-                .with_spares(SPARE_NODES, &mut rng.child("spares")),
+                .with_spares([0; SPARE_NODES], &mut rng.child("spares")),
             Life::Service => Layout::for_service(count, &mut rng.child("layout")),
             _ => Layout::with_replicas(count, replicas, &mut rng.child("layout")),
         };
@@ -388,6 +416,9 @@ impl World {
                 _ => faults,
             };
             let faults = if victims.is_empty() { faults } else { faults.with_data_loss() };
+            let region_faults =
+                regions.iter().flat_map(|regions| regions.faults(config.life == Life::Elastic));
+            let faults = region_faults.fold(faults, Faults::with_region_fault);
             if let Some(round_faults) = tuning.round_faults {
                 let client = |number| Client::delete_heavy(number, think_time, client_rng(number));
                 (faults.with_round_faults(&round_faults), (0..count).map(client).collect())
@@ -415,6 +446,9 @@ impl World {
             rings,
             stats: RunStats::default(),
             network: match config.life {
+                _ if layout.has_regions => {
+                    Network::with_regions(rng.child("network"), layout.sites.clone())
+                }
                 Life::Elastic => Network::with_zone_delay(rng.child("network")),
                 _ => Network::new(rng.child("network")),
             },
@@ -432,7 +466,7 @@ impl World {
             typed,
             commands,
             tasks: Tasks::default(),
-            sessions: has_all.then(|| Sessions::new(rng.child("sessions"))),
+            sessions: (has_all && !loses_region).then(|| Sessions::new(rng.child("sessions"))),
             users,
             lifecycle,
             backups,
@@ -459,6 +493,7 @@ impl World {
             frames: 0,
             armed_faults: BTreeSet::new(),
             data_loss_node: None,
+            lost_site: None,
             victims,
             lost_partitions: BTreeMap::new(),
             damaged: BTreeMap::new(),
@@ -638,7 +673,7 @@ impl World {
         } else {
             Duration::ZERO
         };
-        let quiescent_at = end.after(self.faults.max_cut() + QUIESCE_TIME + compaction_delay);
+        let quiescent_at = end.after(self.faults.max_hold() + QUIESCE_TIME + compaction_delay);
         let (mut polled_at, mut converged_at) = (end, None);
         while polled_at < quiescent_at
             || (converged_at.is_none() && polled_at < quiescent_at.after(CONVERGENCE_TIMEOUT))

@@ -5,7 +5,7 @@ mod listings;
 
 use std::process::Command;
 
-use stator_core::quorum::QuorumOptions;
+use stator_core::quorum::QuorumSettings;
 use stator_sim::explore::scenario::{DiskModel, FaultBudget, Scenario, Step};
 use stator_sim::explore::search;
 use stator_sim::report::Report;
@@ -337,7 +337,7 @@ fn single_put() -> Scenario {
     Scenario {
         name: "one put".to_owned(),
         scripts: vec![vec![Step::BlindPut(0)]],
-        quorum: QuorumOptions::default(),
+        quorum: QuorumSettings::default(),
         budget: FaultBudget::default(),
         disks: DiskModel::Honest,
     }
@@ -406,6 +406,13 @@ fn abandoned_sessions_are_freed_after_all_faults() {
 #[test]
 fn full_disk_queue_is_no_reason_for_hints_in_other_zones() {
     let sweep = Sweep { seeds: 200..201, minutes: 1, nodes: None, life: Life::All };
+    sweep.run(|report| assert_eq!(report.violations, []));
+}
+
+/// In seed 21, a proposer retried a little sooner than the other regions could answer.
+#[test]
+fn strong_reads_finish_across_distant_regions() {
+    let sweep = Sweep { seeds: 21..22, minutes: 1, nodes: None, life: Life::Regions };
     sweep.run(|report| assert_eq!(report.violations, []));
 }
 

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use stator_core::identity::{ClusterId, NodeId};
-use stator_core::ring::{Change, Member, Plan, Ring, StagedChange, Weight, plan};
+use stator_core::ring::{Change, Member, Plan, RegionId, Ring, StagedChange, Weight, plan};
 use stator_core::token::PartitionCount;
 
 const REPLICAS: u8 = 3;
@@ -101,6 +101,7 @@ impl Config {
             name: format!("n{number}"),
             zone: zone((number - 1) % self.zones),
             weight: weight(100 * factor),
+            region: RegionId::FIRST,
         }
     }
 

@@ -24,7 +24,7 @@ use stator_core::identity::{ClusterId, NodeId};
 use stator_core::object::context::SealedContext;
 use stator_core::object::{BucketName, Content, ObjectDigest, ObjectKey};
 use stator_core::protocol::request::{PutRequest, PutResponse, ReplicaCounts, RequestError};
-use stator_core::quorum::QuorumOptions;
+use stator_core::quorum::QuorumSettings;
 use stator_core::ring::{Ring, RingVersion};
 use stator_core::time::WallTime;
 use stator_core::version::Dot;
@@ -89,7 +89,7 @@ pub enum CallRequest {
     Get {
         key: ObjectKey,
         /// `r`, `pr` and the mode.
-        quorum: QuorumOptions,
+        quorum: QuorumSettings,
         /// The versions that the client has already seen, which the response must include or supersede.
         seen: Option<SealedContext>,
     },
@@ -104,7 +104,7 @@ pub enum CallRequest {
     Delete {
         key: ObjectKey,
         /// The quorums of both the read and the write.
-        quorum: QuorumOptions,
+        quorum: QuorumSettings,
     },
     Bucket(BucketName),
     /// Returns the ring and its members' addresses.

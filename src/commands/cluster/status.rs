@@ -10,7 +10,7 @@ use stator_client::human::{counted, name_list, natural_order};
 use stator_client::zones::is_large;
 use stator_client::{
     Client, ClusterDocument, Detail, EnduresDocument, Health, HintsDocument, LossesDocument,
-    MemberDocument, NodeDocument, PlanChange, UnderReplicatedDocument,
+    MemberDocument, NodeDocument, PlanChange, RegionDocument, UnderReplicatedDocument,
 };
 use stator_tool::survey::{Survey, SurveyEntry, query_reports};
 
@@ -55,6 +55,7 @@ pub(super) async fn run(StatusArgs { watch, all, connection }: StatusArgs) -> Co
             });
             status.find_broken_links(&silent_peers.collect::<Vec<_>>());
         }
+        let regions = client.regions().await.unwrap_or_default();
         let cancelled_version = client.cancelled_version().await.unwrap_or_default();
         let is_cancelling = availability.as_ref().is_some_and(|status| status.is_cancelling);
         let faults = machines::faults(&survey, is_cancelling || cancelled_version.is_some());
@@ -75,7 +76,7 @@ pub(super) async fn run(StatusArgs { watch, all, connection }: StatusArgs) -> Co
             output::bytes(b"\x1b[2J\x1b[H")?;
         }
         if connection.json {
-            let mut document = to_json(&survey, &health, &faults, &legacy);
+            let mut document = to_json(&survey, &regions, &health, &faults, &legacy);
             document["availability"] = json!(availability);
             document["releases"] = json!(inventory.releases);
             document["last_backup_unix_ms"] = json!(inventory.last_backup_unix_ms);
@@ -84,7 +85,7 @@ pub(super) async fn run(StatusArgs { watch, all, connection }: StatusArgs) -> Co
             print_health(&health, &faults)?;
             let layout =
                 if all || !is_large(survey.nodes.len()) { Layout::Nodes } else { Layout::Zones };
-            print_members(survey, layout, &inventory, &legacy)?;
+            print_members(survey, &regions, layout, &inventory, &legacy)?;
             if is_cancelling {
                 output::line(
                     "the change is being cancelled; each owner must halt first, or be declared dead",
@@ -103,6 +104,7 @@ pub(super) async fn run(StatusArgs { watch, all, connection }: StatusArgs) -> Co
 /// The JSON output: the cluster document, with each member's report or query error under `node`.
 fn to_json(
     survey: &Survey,
+    regions: &[RegionDocument],
     health: &Health,
     faults: &[MachineFault],
     legacy: &[LegacyBucket],
@@ -111,6 +113,8 @@ fn to_json(
     let mut members = Vec::new();
     for SurveyEntry { member, response } in &survey.nodes {
         let mut entry = json!(member);
+        entry["region"] =
+            json!(regions.iter().find(|region| region.contains(member)).map(|region| &region.name));
         match response {
             Ok(node) => {
                 entry["hints"] = hint_count(node).into();
@@ -121,6 +125,7 @@ fn to_json(
         members.push(entry);
     }
     document["members"] = members.into();
+    document["regions"] = json!(regions);
     // Replace one node's view with the result combined from all owners.
     document["endures"] = json!(health.endures);
     document["health"] = json!(health);
@@ -163,11 +168,11 @@ fn print_health(health: &Health, faults: &[MachineFault]) -> Result<(), Failure>
     output::line("")
 }
 
-fn print_nodes(survey: &Survey) -> Result<(), Failure> {
+fn print_nodes(nodes: &[SurveyEntry]) -> Result<(), Failure> {
     let mut table = output::table([
         "name", "id", "address", "zone", "weight", "state", "phi", "share", "hints",
     ]);
-    for node in &survey.nodes {
+    for node in nodes {
         table.add_row(row(node));
     }
     output::print_table(&table)?;
@@ -183,14 +188,14 @@ fn print_nodes(survey: &Survey) -> Result<(), Failure> {
         "compared",
         "scrubbed",
     ]);
-    for node in &survey.nodes {
+    for node in nodes {
         if let Ok(report) = &node.response {
             table.add_row(background_row(&node.member, report));
         }
     }
     output::print_table(&table)?;
     output::line("")?;
-    for node in &survey.nodes {
+    for node in nodes {
         if let Err(cause) = &node.response {
             output::line(&format!("{} can't be queried: {cause}", node.member.name))?;
         }
@@ -200,14 +205,18 @@ fn print_nodes(survey: &Survey) -> Result<(), Failure> {
 
 fn print_members(
     mut survey: Survey,
+    regions: &[RegionDocument],
     layout: Layout,
     inventory: &Inventory,
     legacy: &[LegacyBucket],
 ) -> Result<(), Failure> {
     survey.nodes.sort_by(|a, b| natural_order(&a.member.name, &b.member.name));
-    match layout {
-        Layout::Nodes => print_nodes(&survey)?,
-        Layout::Zones => output::line(&zones::summary(&survey.nodes))?,
+    for (heading, nodes) in super::regions::group(&survey.nodes, regions) {
+        heading.map_or(Ok(()), |heading| output::line(&heading))?;
+        match layout {
+            Layout::Nodes => print_nodes(&nodes)?,
+            Layout::Zones => output::line(&zones::summary(&nodes))?,
+        }
     }
     for node in &survey.nodes {
         let (name, Ok(report)) = (&node.member.name, &node.response) else { continue };

@@ -58,7 +58,7 @@ fn obstacle_messages(surveys: &[Survey], target: &str) -> Vec<String> {
     }
     let last = surveys.last().expect("at least one survey");
     let member = last.cluster.members.iter().find(|member| member.name == target);
-    let result = obstacles(last, member.expect("a member"), &copies);
+    let result = obstacles(last, member.expect("a member"), None, &copies);
     result.iter().map(ToString::to_string).collect()
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
+use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
 use stator_sim::client::{Action, PlannedCall};
 use tokio::time::{Instant, sleep};
 
@@ -26,7 +26,7 @@ pub(super) async fn read_all(round: &Round) {
 async fn read(round: &Round, key: usize, deadline: Instant) {
     let all = Some(Level::All);
     let strict = Some(QuorumMode::Strict);
-    let quorum = QuorumOptions { r: all, pr: all, mode: strict, ..QuorumOptions::default() };
+    let quorum = QuorumSettings { r: all, pr: all, mode: strict, ..QuorumSettings::default() };
     for attempt in 0.. {
         let (node, timeout) = ((key + attempt) % NODES, Duration::from_secs(10));
         let intent = PlannedCall { key, node, action: Action::Get, quorum, timeout };

@@ -54,7 +54,7 @@ impl Recorder {
 
     /// Describes a call from `client` to `node` that starts now.
     pub(super) fn call_start(&self, key: usize, client: usize, node: usize) -> CallStart {
-        CallStart { key, client, node, at: self.now() }
+        CallStart { key, client, node, at: self.now(), site: 0 }
     }
 
     /// Records the start of a get.
@@ -74,8 +74,13 @@ impl Recorder {
         quorum: stator_core::quorum::WriteQuorum,
         seen: &Seen,
     ) -> CallId {
-        let needs =
-            RequiredAcks { w: quorum.w(), dw: quorum.dw(), pw: quorum.pw(), mode: quorum.mode() };
+        let needs = RequiredAcks {
+            w: quorum.w(),
+            dw: quorum.dw(),
+            pw: quorum.pw(),
+            mode: quorum.mode(),
+            regions: 1,
+        };
         self.history.start_write(start, kind, needs, seen)
     }
 

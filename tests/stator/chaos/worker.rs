@@ -8,6 +8,7 @@ use stator_client::{
 };
 use stator_core::object::context::SealedContext;
 use stator_core::protocol::request::NewValue;
+use stator_core::quorum::{QuorumOptions, QuorumSettings};
 use stator_core::quorum::{ReadQuorum, WriteQuorum};
 use stator_sim::client::{Action, Client, PlannedCall, SavedContext};
 use stator_sim::history::{CallOutcome, Seen, WriteKind};
@@ -164,7 +165,11 @@ fn record_failure(
 }
 
 fn options(intent: &PlannedCall) -> RequestOptions {
-    RequestOptions { quorum: intent.quorum, timeout: Some(intent.timeout) }
+    let QuorumSettings { r, pr, w, pw, dw, node_confirms, mode, .. } = intent.quorum;
+    RequestOptions {
+        quorum: QuorumOptions { r, pr, w, pw, dw, node_confirms, mode },
+        timeout: Some(intent.timeout),
+    }
 }
 
 fn to_client_context(context: &SealedContext) -> Context {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use stator_core::object::{Content, Metadata, ObjectKey, Value};
 use stator_core::protocol::request::{Precedence, PutRequest};
-use stator_core::quorum::QuorumOptions;
+use stator_core::quorum::QuorumSettings;
 use stator_wire::cipher::Cipher;
 use stator_wire::client::{
     CLIENT_PROTOCOLS, CallError, CallRequest, ClientCall, ClientHello, Denial, NodeResponse,
@@ -100,7 +100,7 @@ fn object(key: &str) -> ObjectKey {
 }
 
 fn calls(key: &str) -> Vec<CallRequest> {
-    let (key, quorum) = (object(key), QuorumOptions::default());
+    let (key, quorum) = (object(key), QuorumSettings::default());
     let value = Value { bytes: Bytes::from_static(b"2"), metadata: Metadata::default() };
     let request = PutRequest {
         key: key.clone(),

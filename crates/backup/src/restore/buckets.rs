@@ -71,6 +71,9 @@ pub async fn prepare(
         }
     }
     let defaults = files::retry(|| properties::defaults(&restore.client)).await?;
+    // A user who may not see the regions gets the node's error instead.
+    let regions =
+        restore.client.regions().await.map_or(u64::MAX, |regions| regions.len().max(1) as u64);
     let mut has_strong = false;
     for text in backup.buckets.iter().filter(|text| !text.is_empty()) {
         let mut overrides: BucketSettings = serde_json::from_str(text)
@@ -91,6 +94,15 @@ pub async fn prepare(
         let name = restore.target_bucket(&name);
         has_strong |= name.starts_with(b"strong.");
         let current = files::retry(|| restore.client.bucket(name)).await?;
+        if let Some(level) = overrides.get("region_confirms")
+            && level.as_u64().is_some_and(|needed| needed > regions)
+        {
+            differences.warnings.push(format!(
+                "{} had region_confirms={level}, but this cluster has too few regions: set it again when it has more",
+                format_key(name)
+            ));
+            overrides.remove("region_confirms");
+        }
         let bucket = BucketPlan {
             name,
             current: &current,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{HealthState, MemberDocument};
+use super::{HealthState, MemberDocument, RegionDocument};
 use crate::error::ClientError;
 use crate::human::name_list;
 use crate::transport::{Call, Client};
@@ -39,6 +39,9 @@ pub struct AvailabilityDocument {
     /// Up to ten running members that the node could not query, and assumes to be intact.
     #[serde(default)]
     pub unqueried: Vec<String>,
+    /// The regions, if there are several. The counts cover those that are in service and can be reached.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub regions: Vec<RegionDocument>,
 }
 
 /// A member that has lost contact with peers that the queried node considers up.

@@ -11,7 +11,7 @@ use stator_core::ring::{Copies, tolerance};
 
 use super::{
     AvailabilityDocument, BrokenLinkDocument, ClusterDocument, EnduresDocument, LossesDocument,
-    MemberDocument,
+    MemberDocument, RegionDocument,
 };
 use crate::human::natural_order;
 use crate::node::{NodeDocument, UnderReplicatedDocument};
@@ -83,8 +83,9 @@ impl Health {
     ) -> Self {
         let by_zone = departing.is_some() && zones::is_large(cluster.members.len());
         let wording = Wording { by_zone, departing: departing.unwrap_or_default() };
-        let mut members: Vec<MemberReport<'_>> = cluster
-            .members
+        let regions = availability.map_or(&[][..], |availability| &availability.regions);
+        let members = zones::qualify(&cluster.members, regions);
+        let mut members: Vec<MemberReport<'_>> = members
             .iter()
             .zip(reports)
             .map(|(member, report)| MemberReport { member, report })
@@ -301,7 +302,16 @@ impl Assessment<'_> {
             .stuck_procedures()
             .map(|(problem, action)| (problem.to_owned(), action.to_owned()))
             .unzip();
-        let down: Vec<&MemberReport<'_>> = self.down().collect();
+        let mut down: Vec<&MemberReport<'_>> = self.down().collect();
+        for region in self.unreachable_regions() {
+            problems.push(format!("region {} can't be reached", region.name));
+            actions.push(format!(
+                "Check the network to region {}; if it is lost for good, see `stator cluster {} --help`",
+                region.name,
+                if 2 * self.down().count() < self.members.len() { "remove" } else { "recover" }
+            ));
+            down.retain(|node| !region.contains(node.member));
+        }
         if !down.is_empty() {
             problems.push(self.outage(&down));
             actions.extend(self.remedies(&down));
@@ -332,7 +342,7 @@ impl Assessment<'_> {
             actions.push(advice.to_owned());
         }
         // Missing copies are expected while a node is unreachable, so don't report them.
-        let is_connected = down.is_empty() && self.broken_links().is_empty();
+        let is_connected = self.down().next().is_none() && self.broken_links().is_empty();
         if !self.degraded.is_empty() && is_connected && self.stuck_procedures().next().is_none() {
             let (degraded, total) = (self.degraded.len(), self.partitions());
             problems.push(format!(
@@ -368,6 +378,17 @@ impl Assessment<'_> {
         let nodes =
             self.members.iter().filter(|node| node.report.is_ok_and(|report| report.set_aside > 0));
         nodes.map(|node| node.member.name.clone())
+    }
+
+    /// The regions whose members are all down.
+    fn unreachable_regions(&self) -> impl Iterator<Item = &RegionDocument> {
+        self.availability.into_iter().flat_map(|availability| &availability.regions).filter(
+            |region| {
+                let mut members =
+                    self.members.iter().filter(|node| region.contains(node.member)).peekable();
+                members.peek().is_some() && members.all(|node| node.member.is_down())
+            },
+        )
     }
 
     /// Describes which nodes are down, and for how long.

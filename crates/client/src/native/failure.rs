@@ -30,9 +30,9 @@ impl Retry {
                 | RequestError::Expired
                 | RequestError::Moving { .. }
                 | RequestError::DiskReserve => Self::Anywhere,
-                RequestError::NotEnoughReplicas { .. } | RequestError::ReadTimeout { .. } => {
-                    Self::Once
-                }
+                RequestError::NotEnoughReplicas { .. }
+                | RequestError::NotEnoughRegions { .. }
+                | RequestError::ReadTimeout { .. } => Self::Once,
                 RequestError::Damaged(_) if matches!(effect, Effect::Read) => Self::Once,
                 _ => Self::Never,
             },
@@ -112,7 +112,7 @@ const fn request_kind(error: &RequestError, effect: Effect) -> ProblemKind {
     match error {
         RequestError::Context(_) => kind(400, "context-invalid", "The context is invalid"),
         RequestError::Quorum(_) => kind(422, "impossible-quorum", "Impossible quorum"),
-        RequestError::NotEnoughReplicas { .. } => {
+        RequestError::NotEnoughReplicas { .. } | RequestError::NotEnoughRegions { .. } => {
             kind(503, "not-enough-replicas", "Not enough healthy replicas")
         }
         RequestError::TooManySiblings { .. } => kind(429, "too-many-siblings", "Too many siblings"),

@@ -70,9 +70,11 @@ impl Topology {
         };
         let partition = ring.partition_of(key.token());
         let n = self.replicas.get(key.bucket()).copied().unwrap_or(ring.replicas);
+        // A node sends only the part of the ring that lies in its region.
+        let region = ring.regions[0].id;
         let primaries: Vec<NodeId> =
-            ring.primaries(partition, n).iter().copied().filter(is_known).collect();
-        let mut others = ring.fallbacks(partition, n).to_vec();
+            ring.primaries(region, partition, n).iter().copied().filter(is_known).collect();
+        let mut others = ring.fallbacks(region, partition, n).to_vec();
         others.extend(self.nodes.keys().copied());
         let mut seen: BTreeSet<NodeId> = primaries.iter().copied().collect();
         others.retain(|node| is_known(node) && seen.insert(*node));

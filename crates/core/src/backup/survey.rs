@@ -26,6 +26,10 @@ pub struct Survey {
     /// `(node, owner)` pairs where the node has reported having no hints for the owner. Any hints that it
     /// stores afterwards are for writes made after the backup started.
     drained: BTreeSet<(NodeId, NodeId)>,
+    /// The members in other regions. They are read only where they differ from the near ones.
+    pub distant: BTreeSet<NodeId>,
+    /// Whether the distant members are not read at all.
+    pub skips_distant: bool,
 }
 
 impl Survey {
@@ -43,6 +47,10 @@ impl Survey {
             let others = reports.keys().filter(|owner| !report.owners.contains(owner));
             self.drained.extend(others.map(|&owner| (node, owner)));
         }
+    }
+
+    pub fn is_skipped(&self, node: NodeId) -> bool {
+        self.skips_distant && self.distant.contains(&node)
     }
 
     pub fn is_reachable(&self, node: NodeId) -> bool {

@@ -4,10 +4,11 @@
 use std::collections::BTreeSet;
 
 use super::put::plan::has_write_quorum;
+use super::put::regions::has_enough_regions;
 use super::readers::ReadPlan;
 use crate::identity::NodeId;
 use crate::object::BucketName;
-use crate::quorum::QuorumOptions;
+use crate::quorum::QuorumSettings;
 use crate::ring::transfer::Placement;
 use crate::ring::view::View;
 use crate::token::Partition;
@@ -31,7 +32,7 @@ impl Availability<'_> {
         if bucket.is_strong() {
             return self.has_majority(&placement, partition, |_| true);
         }
-        ReadPlan::new(self.view, &placement, bucket, partition, &QuorumOptions::default())
+        ReadPlan::new(self.view, &placement, bucket, partition, &QuorumSettings::default())
             .is_ok_and(|plan| {
                 let count = |nodes: &[NodeId]| {
                     nodes.iter().filter(|&&node| self.responds(node, &placement, partition)).count()
@@ -53,10 +54,12 @@ impl Availability<'_> {
         }
         let properties = self.view.bucket(bucket);
         // A full primary passes its own clients' puts only to another primary.
-        let primaries = placement.read_ring.primaries(partition, properties.fixed.n);
+        let primaries =
+            placement.read_ring.primaries(self.view.region, partition, properties.fixed.n);
         let running: Vec<_> = primaries.iter().filter(|&&node| self.is_up(node)).collect();
         !matches!(running[..], [only] if self.full.contains(only))
-            && has_write_quorum(&placement, partition, &properties, accepts)
+            && has_write_quorum(&placement, self.view.region, partition, &properties, accepts)
+            && has_enough_regions(self.view, &placement, partition, &properties, accepts)
     }
 
     fn has_majority(

@@ -22,6 +22,7 @@ use super::PutOrigin;
 use super::RequestInfo;
 use super::postponed::PostponedRequest;
 use super::put::Put;
+use super::put::regions::region_confirms;
 use super::tally::Thresholds;
 use crate::peers::budget::Foreground;
 use crate::peers::{RequestKind, TieBreak};
@@ -66,8 +67,10 @@ impl Forward {
         let partition = ring.partition_of(request.key.token());
         let properties = cx.view.bucket(request.key.bucket());
         let read_ring = cx.view.placement(ring, partition, None).read_ring;
-        let primaries = read_ring.primaries(partition, properties.fixed.n);
+        let primaries = read_ring.primaries(cx.view.region, partition, properties.fixed.n);
         let quorum = properties.write_quorum(primaries.len() as u8, &request.quorum)?;
+        // An older release would ignore the option.
+        region_confirms(cx.view, &properties, &request.quorum)?;
         let needed = Thresholds::from(quorum).total;
         let mode = quorum.mode();
         let refusal = RequestError::NotEnoughReplicas { needed, reachable: 0 };
@@ -138,7 +141,7 @@ impl Forward {
         let (me, partition) = (cx.view.me, ring.partition_of(self.request.key.token()));
         let n = cx.view.bucket(self.request.key.bucket()).fixed.n;
         let second_ring = cx.view.placement(ring, partition, None).second_ring;
-        second_ring.is_some_and(|ring| ring.primaries(partition, n).contains(&me))
+        second_ring.is_some_and(|ring| ring.primaries(cx.view.region, partition, n).contains(&me))
             || self.mode == QuorumMode::Sloppy
                 && fallbacks(&self.request.key, ring, cx).contains(&me)
     }
@@ -210,6 +213,7 @@ impl Forward {
         match result {
             Err(
                 refusal @ (RequestError::NotEnoughReplicas { .. }
+                | RequestError::NotEnoughRegions { .. }
                 | RequestError::DiskReserve
                 | RequestError::Moving { .. }
                 | RequestError::NotMember
@@ -281,7 +285,7 @@ fn next_replica(
     let n = cx.view.bucket(key.bucket()).fixed.n;
     let now = cx.now.instant;
     let placement = cx.view.placement(ring, partition, None);
-    let owners = || placement.rings().map(|ring| ring.primaries(partition, n));
+    let owners = || placement.rings().map(|ring| ring.primaries(cx.view.region, partition, n));
     let fallbacks = match mode {
         QuorumMode::Sloppy => fallbacks(key, ring, cx),
         QuorumMode::Strict => &[],
@@ -301,5 +305,5 @@ fn next_replica(
 fn fallbacks<'r>(key: &ObjectKey, ring: &'r Ring, cx: &StepContext<'r>) -> &'r [NodeId] {
     let n = cx.view.bucket(key.bucket()).fixed.n;
     let partition = ring.partition_of(key.token());
-    cx.view.placement(ring, partition, None).read_ring.fallbacks(partition, n)
+    cx.view.placement(ring, partition, None).read_ring.fallbacks(cx.view.region, partition, n)
 }

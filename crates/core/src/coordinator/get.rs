@@ -20,9 +20,9 @@ use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::message::{ReadKind, ReadResponse, ShardMessage};
 use crate::protocol::observe::Observation;
 use crate::protocol::request::{GetResponse, RequestError};
-use crate::quorum::QuorumOptions;
-use crate::ring::Ring;
+use crate::quorum::QuorumSettings;
 use crate::ring::transfer::Epoch;
+use crate::ring::{RegionId, Ring};
 use crate::time::Instant;
 
 use super::RequestInfo;
@@ -49,12 +49,13 @@ pub struct Get {
     round: Option<CollectRound>,
     /// Replicas advance to this round before they read.
     min_round: CollectRound,
-    quorum: QuorumOptions,
+    quorum: QuorumSettings,
     /// The epoch (ring version and move level) at which the get runs.
     epoch: Epoch,
     /// The ring being read from, which may not be the newest (rule 17, moving partitions). It is pinned so
     /// that a fallback can't become a primary while its response is in flight.
     ring: Arc<Ring>,
+    region: RegionId,
     /// A later epoch required by a replica. The get restarts at that epoch once this node has its ring.
     required_epoch: Option<Epoch>,
     /// Whether the deadline timer is set. Setting it is deferred until the hedge timer fires, because most
@@ -80,7 +81,7 @@ impl Get {
     pub fn start(
         info: RequestInfo,
         key: ObjectKey,
-        quorum: &QuorumOptions,
+        quorum: &QuorumSettings,
         ring: &Ring,
         cx: &mut StepContext<'_>,
     ) -> Result<(Box<Self>, GetProgress), RequestError> {
@@ -93,7 +94,7 @@ impl Get {
         min_round: CollectRound,
         info: RequestInfo,
         key: ObjectKey,
-        quorum: &QuorumOptions,
+        quorum: &QuorumSettings,
         newest_ring: &Ring,
         cx: &mut StepContext<'_>,
     ) -> Result<(Box<Self>, GetProgress), RequestError> {
@@ -119,6 +120,7 @@ impl Get {
             quorum: *quorum,
             epoch,
             ring: read_ring,
+            region: cx.view.region,
             required_epoch: None,
             has_deadline_timer: false,
         });
@@ -145,7 +147,7 @@ impl Get {
     }
 
     /// The key and quorum options of the request.
-    pub(super) fn key_and_quorum(&self) -> (ObjectKey, QuorumOptions) {
+    pub(super) fn key_and_quorum(&self) -> (ObjectKey, QuorumSettings) {
         (self.key.clone(), self.quorum)
     }
 
@@ -171,7 +173,7 @@ impl Get {
     }
 
     fn primaries(&self) -> &[NodeId] {
-        self.ring.primaries(self.ring.partition_of(self.key.token()), self.n)
+        self.ring.primaries(self.region, self.ring.partition_of(self.key.token()), self.n)
     }
 
     fn send_read(&mut self, node: NodeId, kind: ReadKind, cx: &mut StepContext<'_>) {

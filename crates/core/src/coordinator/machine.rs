@@ -5,7 +5,7 @@ use crate::object::ObjectKey;
 use crate::protocol::effect::Effect;
 use crate::protocol::message::RequestId;
 use crate::protocol::request::{ClientRequestId, GetResponse, Operation, RequestError, Response};
-use crate::quorum::QuorumOptions;
+use crate::quorum::QuorumSettings;
 use crate::ring::{Ring, RingVersion};
 use crate::time::Deadline;
 
@@ -52,7 +52,7 @@ pub struct DeleteRequest {
     pub client: ClientRequestId,
     pub key: ObjectKey,
     /// The quorums of the read and of the write.
-    pub quorum: QuorumOptions,
+    pub quorum: QuorumSettings,
     /// The deadline for the read and the write together.
     pub deadline: Deadline,
 }

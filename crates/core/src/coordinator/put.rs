@@ -10,6 +10,7 @@
 
 mod fallbacks;
 pub(super) mod plan;
+pub(super) mod regions;
 mod resend;
 mod write_sets;
 
@@ -26,7 +27,7 @@ use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::message::{AckMode, AckStage, Purpose, ReplicateRefusal, ShardMessage};
 use crate::protocol::request::{NewValue, PutRequest, PutResponse, RequestError};
-use crate::quorum::{QuorumOptions, WriteQuorum};
+use crate::quorum::{QuorumSettings, WriteQuorum};
 use crate::replica::{MAX_SIBLING_BYTES, MintError, MintedWrite, Replica, Waiter, Write};
 use crate::ring::Ring;
 use crate::ring::transfer::Epoch;
@@ -39,6 +40,7 @@ use super::tally::Verdict;
 use super::{Progress, PutOrigin, RequestInfo};
 use fallbacks::{Fallback, Suitability};
 use plan::{WritePlan, plan_write};
+use regions::plan_regions;
 use resend::PendingSends;
 use write_sets::{AckedCopy, WriteSets};
 
@@ -56,7 +58,7 @@ pub struct Put {
     round: CollectRound,
     sets: WriteSets,
     quorum: WriteQuorum,
-    requested_quorum: QuorumOptions,
+    requested_quorum: QuorumSettings,
     /// The epoch (ring version and move level) at which the put runs.
     epoch: Epoch,
     /// A later epoch required by a replica. The put continues at that epoch once this node has its ring.
@@ -84,6 +86,7 @@ impl Put {
         }
         cx.view.lifecycles.check(&request.key)?;
         let plan = plan_write(&request, ring, cx)?;
+        let (region_confirms, distant) = plan_regions(&plan, &request.quorum, ring, cx)?;
         let minted = mint(&info, &request, &plan, cx)?;
         if !cx.view.buckets.contains_key(request.key.bucket()) {
             cx.out.push(Effect::BucketCreated(
@@ -111,7 +114,13 @@ impl Put {
             dot: minted.dot,
             round: cx.replica.rounds.get(plan.partition),
         });
+        if region_confirms > 1 {
+            put.sets.add_regions(&distant, region_confirms);
+        }
         put.send_to_all(cx);
+        if ring.has_several_regions() {
+            put.deliver_to_other_regions(ring, cx);
+        }
         cx.set_timer(info.deadline.at(), Timer::Deadline(info.id));
         put.set_hedge_timer(cx);
         let progress = put.check_quorum(cx);
@@ -132,7 +141,8 @@ impl Put {
         // Only sample staleness in the common case: the partition is settled, a primary mints, and all
         // replicas are connected.
         let all_connected = targets.iter().all(|&node| cx.peers.is_connected(node));
-        if !self.sets.is_moving() && self.sets.is_serving_primary(me) && all_connected {
+        let is_local = self.sets.region_confirms() == 1;
+        if is_local && !self.sets.is_moving() && self.sets.is_serving_primary(me) && all_connected {
             cx.sampler.start(cx.now.instant, self.info.id, targets.len());
         }
         for &node in &targets {
@@ -243,7 +253,7 @@ impl Put {
             Err(ReplicateRefusal::EarlierRound) if round > self.round => {
                 match self.catch_up(round, cx) {
                     CatchUp::Resend => self.resend(from, cx),
-                    CatchUp::Collected if self.sets.is_serving_primary(from) => {
+                    CatchUp::Collected if self.sets.is_primary(from) => {
                         self.sets.mark_durable(copy);
                     }
                     CatchUp::Collected | CatchUp::Unknown => self.fail_over(from, cx),
@@ -338,7 +348,11 @@ impl Put {
             Verdict::Impossible if self.awaits_ring() => Progress::Waiting,
             Verdict::Impossible => self.finish(Err(self.sets.indeterminate(self.n)), cx),
             Verdict::Met => {
-                let (context, replicas) = (self.context.clone(), self.sets.replica_counts(self.n));
+                let (context, mut replicas) =
+                    (self.context.clone(), self.sets.replica_counts(self.n));
+                if cx.view.ring.as_ref().is_some_and(|ring| ring.has_several_regions()) {
+                    replicas.regions = self.sets.confirmed_regions();
+                }
                 let (versions, row) = (self.versions, self.row.clone());
                 self.finish(Ok(PutResponse { context, replicas, versions, row }), cx)
             }
@@ -350,6 +364,9 @@ impl Put {
         result: Result<PutResponse, RequestError>,
         cx: &mut StepContext<'_>,
     ) -> Progress {
+        if self.sets.region_confirms() > 1 {
+            self.report_missed_regions(cx);
+        }
         self.origin.finish(&self.info, &self.key, result, cx);
         Progress::Finished
     }

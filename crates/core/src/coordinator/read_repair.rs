@@ -55,7 +55,7 @@ impl ReadRepair {
         let ring = cx.view.ring.as_ref()?;
         let partition = ring.partition_of(read.key.token());
         let read_ring = cx.view.placement(ring, partition, None).read_ring;
-        let primaries = read_ring.primaries(partition, n).to_vec();
+        let primaries = read_ring.primaries(cx.view.region, partition, n).to_vec();
         Some(Self { id, partition, primaries, read })
     }
 

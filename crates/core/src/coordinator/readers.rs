@@ -5,7 +5,7 @@ use crate::collections::{Nodes, insert_at};
 use crate::identity::NodeId;
 use crate::object::{BucketName, ConflictRule};
 use crate::protocol::request::RequestError;
-use crate::quorum::{QuorumMode, QuorumOptions};
+use crate::quorum::{QuorumMode, QuorumSettings};
 use crate::ring::Ring;
 use crate::ring::transfer::{Epoch, Placement};
 use crate::ring::view::View;
@@ -35,14 +35,18 @@ impl<'a> ReadPlan<'a> {
         placement: &Placement<'a>,
         bucket: &BucketName,
         partition: Partition,
-        options: &QuorumOptions,
+        options: &QuorumSettings,
     ) -> Result<Self, RequestError> {
         let properties = view.bucket(bucket);
         let n = properties.fixed.n;
-        let primaries = placement.read_ring.primaries(partition, n);
+        let primaries = placement.read_ring.primaries(view.region, partition, n);
+        if primaries.is_empty() {
+            // The region has left since the request began.
+            return Err(RequestError::NotMember);
+        }
         let quorum = properties.read_quorum(primaries.len() as u8, options)?;
         let fallbacks = match quorum.mode() {
-            QuorumMode::Sloppy => placement.read_ring.fallbacks(partition, n),
+            QuorumMode::Sloppy => placement.read_ring.fallbacks(view.region, partition, n),
             QuorumMode::Strict => &[],
         };
         Ok(Self { epoch: placement.epoch, n, primaries, fallbacks, thresholds: quorum.into() })
@@ -55,14 +59,17 @@ impl<'a> ReadPlan<'a> {
         ring: &'a Ring,
         bucket: &BucketName,
         partition: Partition,
-        options: &QuorumOptions,
+        options: &QuorumSettings,
     ) -> Result<Self, RequestError> {
         let placement = view.placement(ring, partition, None);
-        let strict = QuorumOptions { mode: Some(QuorumMode::Strict), ..*options };
+        let strict = QuorumSettings { mode: Some(QuorumMode::Strict), ..*options };
         let mut plan = Self::new(view, &placement, bucket, partition, &strict)?;
         if bucket.is_strong() {
             let owners = &placement.read_ring.table[partition.index()];
-            if view.bucket(bucket).fixed.conflicts == ConflictRule::Siblings {
+            if placement.read_ring.has_several_regions() {
+                // When the second region joined, all owners pulled the legacy objects.
+                plan.primaries = owners;
+            } else if view.bucket(bucket).fixed.conflicts == ConflictRule::Siblings {
                 // The bucket was created as an ordinary bucket, so its legacy objects exist only on its
                 // primaries.
                 plan.thresholds.primaries = plan.thresholds.total;

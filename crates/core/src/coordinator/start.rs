@@ -10,7 +10,7 @@ use crate::protocol::message::ShardMessage;
 use crate::protocol::request::{
     ClientRequestId, ListRequest, NewValue, Precedence, PutRequest, RequestError,
 };
-use crate::quorum::{QuorumMode, QuorumOptions};
+use crate::quorum::{QuorumMode, QuorumSettings};
 use crate::ring::Ring;
 use crate::types;
 
@@ -32,7 +32,7 @@ pub fn start_get(
     info: RequestInfo,
     origin: GetOrigin,
     key: ObjectKey,
-    quorum: &QuorumOptions,
+    quorum: &QuorumSettings,
     ring: &Ring,
     cx: &mut StepContext<'_>,
 ) -> Result<(Machine, Step), RequestError> {
@@ -47,7 +47,7 @@ pub fn start_delete(
     info: RequestInfo,
     client: ClientRequestId,
     key: ObjectKey,
-    quorum: QuorumOptions,
+    quorum: QuorumSettings,
     ring: &Ring,
     cx: &mut StepContext<'_>,
 ) -> Result<(Machine, Step), RequestError> {
@@ -112,7 +112,7 @@ fn should_forward(request: &PutRequest, ring: &Ring, cx: &StepContext<'_>) -> bo
     let (me, partition) = (cx.view.me, ring.partition_of(request.key.token()));
     let properties = cx.view.bucket(request.key.bucket());
     let read_ring = cx.view.placement(ring, partition, None).read_ring;
-    let primaries = read_ring.primaries(partition, properties.fixed.n);
+    let primaries = read_ring.primaries(cx.view.region, partition, properties.fixed.n);
     let is_healthy =
         |&node: &NodeId| node != me && cx.peers.is_healthy(cx.view, cx.now.instant, node);
     let has_healthy_peer = primaries.iter().any(is_healthy);
@@ -122,7 +122,7 @@ fn should_forward(request: &PutRequest, ring: &Ring, cx: &StepContext<'_>) -> bo
     }
     let mode = request.quorum.mode.or(properties.mutable.quorum.mode).unwrap_or_default();
     let is_fallback = mode == QuorumMode::Sloppy
-        && read_ring.fallbacks(partition, properties.fixed.n).contains(&me);
+        && read_ring.fallbacks(cx.view.region, partition, properties.fixed.n).contains(&me);
     has_healthy_peer || !is_fallback
 }
 

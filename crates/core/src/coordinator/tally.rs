@@ -241,7 +241,7 @@ impl Tally {
             self.count(AckState::Received, AckState::Durable);
         let [fallbacks, primaries, durable] =
             [total - primaries, primaries, durable].map(|count| count as u8);
-        ReplicaCounts { primaries, fallbacks, durable, configured, existing }
+        ReplicaCounts { primaries, fallbacks, durable, configured, existing, regions: 0 }
     }
 
     /// Counts the owners that have reached `min_state`. Those that have reached `min_durable_state` count as

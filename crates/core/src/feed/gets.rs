@@ -11,7 +11,7 @@ use super::{FeedEvent, OperationTag, Source};
 use crate::object::ObjectKey;
 use crate::protocol::changes::{Fingerprint, Offset};
 use crate::protocol::request::{GetResponse, Operation};
-use crate::quorum::{Level, QuorumOptions};
+use crate::quorum::{Level, QuorumSettings};
 use crate::types::Head;
 
 /// The maximum number of gets in flight.
@@ -93,7 +93,7 @@ impl Gets {
                 .iter()
                 .any(|(_, claim)| claim.reads_all)
                 .then_some(Level::All);
-            let quorum = QuorumOptions { r, ..QuorumOptions::default() };
+            let quorum = QuorumSettings { r, ..QuorumSettings::default() };
             operations.push((
                 OperationTag::Get(key.clone()),
                 Operation::Get { key, quorum, with_context: true },

@@ -405,6 +405,10 @@ impl Logs {
         };
     }
 
+    pub(super) fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.keys().copied()
+    }
+
     fn log_mut(&mut self, id: NodeId, shard: u8) -> Option<&mut Log> {
         self.nodes.get_mut(&id)?.logs.get_mut(usize::from(shard))
     }

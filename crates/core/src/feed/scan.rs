@@ -10,7 +10,7 @@ use super::{FeedSpec, OperationTag, Source};
 use crate::object::ObjectKey;
 use crate::protocol::changes::{Fingerprint, Offset};
 use crate::protocol::request::{ListEntry, ListPage, ListPosition, ListRequest, Operation};
-use crate::quorum::QuorumOptions;
+use crate::quorum::QuorumSettings;
 use crate::time::{Instant, WallTime};
 use crate::token::{Partition, PartitionCount};
 
@@ -94,7 +94,7 @@ impl Scan {
             after: Some(after).filter(|after| !after.0.is_empty()),
             members: None,
             limit: PAGE_SIZE,
-            quorum: QuorumOptions::default(),
+            quorum: QuorumSettings::default(),
         };
         Some((OperationTag::Page(Source::Scan), Operation::List(Box::new(request))))
     }

@@ -10,7 +10,7 @@ use crate::protocol::changes::{
     ChangeEntry, ChangesPage, ChangesRequest, Checkpoint, Fingerprint, Offset,
 };
 use crate::protocol::request::{ListEntry, ListPage, ListPosition, ReplicaCounts};
-use crate::ring::{Member, ReplicaHistory, Weight};
+use crate::ring::{Member, RegionId, ReplicaHistory, Weight};
 use crate::time::{Stamp, WallTime};
 use crate::token::{Partition, PartitionCount};
 use crate::version::Dot;
@@ -47,7 +47,12 @@ fn state(counter: u64) -> ObjectState {
 
 impl Cluster {
     fn new() -> Self {
-        let member = Member { name: String::new(), zone: String::new(), weight: Weight::DEFAULT };
+        let member = Member {
+            name: String::new(),
+            zone: String::new(),
+            weight: Weight::DEFAULT,
+            region: RegionId::FIRST,
+        };
         let partitions = PartitionCount::new(4).expect("a power of two");
         let mut ring =
             Ring::bootstrap(ClusterId::new(1), partitions, 3, NodeId::new(1), member.clone());

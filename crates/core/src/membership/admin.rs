@@ -281,6 +281,8 @@ pub enum AdminError {
         nodes_run(names)
     )]
     FormatUnsupported { names: Vec<String> },
+    #[error("{} a version without regions: upgrade all nodes first", nodes_run(names))]
+    RegionsUnsupported { names: Vec<String> },
     #[error("database {database} has keys, as {} found, so nothing was changed: move them away, or delete them with `stator bucket drop redis.{database}`", names.join(", "))]
     NotEmpty { database: u8, names: Vec<String> },
     /// These members are down, or can't confirm yet that the database is empty.
@@ -367,6 +369,8 @@ pub struct MemberStatus {
     pub id: NodeId,
     pub name: String,
     pub zone: String,
+    /// Empty for a node that is not a member, and whose region is not known yet.
+    pub region: String,
     pub weight: Weight,
     pub addresses: Addresses,
     pub state: MemberState,

@@ -94,6 +94,7 @@ pub enum Save {
 
 /// An effect of the membership machine.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "a step has few effects, which are executed at once")]
 pub enum MembershipEffect {
     /// Send a message. If it can't be sent, it is dropped, since every message is repeated or times out.
     Send { to: NodeId, message: MembershipMessage },
@@ -120,8 +121,8 @@ pub enum MembershipEffect {
     },
     /// Send [`MembershipInput::Tick`] at this time.
     SetTimer(Instant),
-    /// Stop the node: another process runs on a copy of its identity, or its identity is older than its
-    /// peers remember.
+    /// Stop the node: another process runs on a copy of its identity, its identity is older than its
+    /// peers remember, or it lacks the right region.
     Stop(String),
     /// Report something for logs and metrics.
     Observe(MembershipObservation),
@@ -155,6 +156,10 @@ pub enum MembershipObservation {
         member: NodeId,
         /// The peer address of that member.
         address: String,
+    },
+    /// This node doesn't ask to join a new region until these members are upgraded.
+    RegionsUnsupported {
+        names: Vec<String>,
     },
     Member,
     Removed,

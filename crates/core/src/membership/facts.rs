@@ -41,6 +41,8 @@ pub struct NodeFact {
     pub name: String,
     /// The zone from the node's configuration. For a member, the ring's entry takes precedence.
     pub zone: String,
+    /// The region from the node's configuration, if it has one.
+    pub region: Option<String>,
     pub addresses: Addresses,
     /// The node's shard count, used for planning. 0 if its release doesn't report it.
     pub shards: u8,

@@ -57,7 +57,7 @@ use crate::membership::facts::{Addresses, Facts, FactsDigest};
 use crate::membership::gossip::FactBase;
 use crate::membership::register::{Acceptor, Votes};
 use crate::random::Random;
-use crate::ring::{Member, Ring, Weight};
+use crate::ring::{Member, RegionId, Ring, StagedChange, Weight};
 use crate::time::{Instant, Now, WallTime};
 use crate::token::PartitionCount;
 
@@ -74,6 +74,8 @@ pub struct MembershipConfig {
     pub nonce: BootNonce,
     pub name: String,
     pub zone: String,
+    /// The name of the node's region. It may be left out unless the node joins a cluster that has several.
+    pub region: Option<String>,
     pub weight: Weight,
     pub addresses: Addresses,
     /// Peer addresses of nodes to join, as `host:port`. A node that knows a cluster doesn't need any.
@@ -93,8 +95,19 @@ impl MembershipConfig {
     /// The default threshold of phi. `docs/internals/simulation-results.md` shows what it means in practice.
     pub const PHI_THRESHOLD: f64 = 8.0;
 
+    /// This node as the founder of a cluster.
     fn member(&self) -> Member {
-        Member { name: self.name.clone(), zone: self.zone.clone(), weight: self.weight }
+        Member {
+            name: self.name.clone(),
+            zone: self.zone.clone(),
+            region: RegionId::FIRST,
+            weight: self.weight,
+        }
+    }
+
+    fn join(&self) -> StagedChange {
+        let Self { name, zone, region, weight, .. } = self.clone();
+        StagedChange::Join { name, zone, region, weight }
     }
 }
 

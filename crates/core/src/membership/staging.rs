@@ -6,7 +6,7 @@
 use crate::bucket::Moment;
 use crate::identity::NodeId;
 use crate::membership::facts::{Facts, StagedFact};
-use crate::ring::{Change, MAX_REPLICAS, Ring, StageSlot, StagedChange, WHOLE_RING};
+use crate::ring::{Change, MAX_REPLICAS, Region, Ring, StageSlot, StagedChange, WHOLE_RING};
 
 /// The changes that a commit would include, sorted by node and slot.
 pub fn pending(facts: &Facts) -> Vec<Change> {
@@ -61,7 +61,9 @@ fn is_done(ring: &Ring, node: NodeId, change: &StagedChange) -> bool {
         StagedChange::Weight(weight) => member.is_none_or(|member| member.weight == *weight),
         StagedChange::Zone(zone) => member.is_none_or(|member| member.zone == *zone),
         StagedChange::Replicas(replicas) => ring.replicas == *replicas,
-        StagedChange::Rebalance(version) => ring.version > *version,
+        StagedChange::Rebalance(version) | StagedChange::RenameRegion(_, version) => {
+            ring.version > *version
+        }
     }
 }
 
@@ -102,10 +104,28 @@ pub fn validation_error(facts: &Facts, node: NodeId, change: &StagedChange) -> O
         {
             Some(format!("replicas is {replicas} already, so there is nothing to change"))
         }
-        StagedChange::Replicas(_) | StagedChange::Rebalance(_) => (node != WHOLE_RING)
-            .then(|| "this change concerns the whole ring: name no node".to_owned()),
+        StagedChange::RenameRegion(name, _) if let Some(error) = rename_error(ring, name) => {
+            Some(error)
+        }
+        StagedChange::Replicas(_) | StagedChange::Rebalance(_) | StagedChange::RenameRegion(..) => {
+            (node != WHOLE_RING)
+                .then(|| "this change concerns the whole ring: name no node".to_owned())
+        }
         _ => member_error(ring, node),
     }
+}
+
+fn rename_error(ring: &Ring, name: &str) -> Option<String> {
+    if ring.has_several_regions() {
+        return Some(format!(
+            "regions can't be renamed once there are several ({})",
+            ring.region_names()
+        ));
+    }
+    if ring.find_region(name).is_some() {
+        return Some(format!("the region is called {name} already, so there is nothing to change"));
+    }
+    Region::check_name(name).err().map(|error| error.to_string())
 }
 
 fn member_error(ring: &Ring, node: NodeId) -> Option<String> {
@@ -134,7 +154,7 @@ mod tests {
 
     use super::*;
     use crate::identity::ClusterId;
-    use crate::ring::{Member, Weight};
+    use crate::ring::{Member, RegionId, Weight};
     use crate::time::{Stamp, WallTime};
     use crate::token::PartitionCount;
 
@@ -146,7 +166,12 @@ mod tests {
     }
 
     fn facts(staged: &[(NodeId, StagedChange)]) -> Facts {
-        let member = Member { name: "n1".into(), zone: "here".into(), weight: weight(3) };
+        let member = Member {
+            name: "n1".into(),
+            zone: "here".into(),
+            weight: weight(3),
+            region: RegionId::FIRST,
+        };
         let partitions = PartitionCount::new(4).expect("a power of two");
         let ring = Ring::bootstrap(ClusterId::new(7), partitions, 3, ME, member);
         let at = (Stamp::at(WallTime::from_millis(1)), ME);
@@ -174,6 +199,7 @@ mod tests {
             name: name.into(),
             zone: String::new(),
             weight: weight(1),
+            region: None,
         };
         let facts = facts(&[(OTHER, join("n2")), (ME, StagedChange::Weight(weight(9)))]);
         assert_eq!(joining(&facts).collect::<Vec<_>>(), [OTHER]);
@@ -185,8 +211,12 @@ mod tests {
         assert_eq!(zone("rack 1"), None);
         assert!(zone(" ").is_some_and(|error| error.contains("empty")));
         for name in ["a\nb", "\x1b[2J", "\u{9b}2J"] {
-            let join =
-                StagedChange::Join { name: "n2".into(), zone: name.into(), weight: weight(1) };
+            let join = StagedChange::Join {
+                name: "n2".into(),
+                zone: name.into(),
+                weight: weight(1),
+                region: None,
+            };
             for error in [zone(name), validation_error(&facts(&[]), OTHER, &join)] {
                 assert!(error.is_some_and(|error| error.contains("control character")), "{name:?}");
             }

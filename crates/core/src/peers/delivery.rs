@@ -1,16 +1,18 @@
-//! Tracks states in flight to replicas that are missing them: hint deliveries, read repairs and exchanges.
+//! Tracks states in flight to replicas that are missing them: hint deliveries, read repairs, exchanges, and writes for
+//! other regions.
 //!
 //! See sections 4.6 and 4.7 of the paper, and safety rules 10 to 12. Each delivery is acknowledged once it is
 //! on the receiver's disk. The amount in flight to each peer is limited, so that background work never fills
 //! a queue that requests also use. States over the limit are not queued here: their senders retry later.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::identity::NodeId;
 use crate::object::{ObjectDigest, ObjectKey};
 use crate::protocol::message::RequestId;
 use crate::time::Instant;
+use crate::token::Partition;
 
 /// The maximum number of states in flight from one shard to a nearby peer.
 const MAX_STATES_IN_FLIGHT: usize = 64;
@@ -31,6 +33,8 @@ pub enum DeliveryReason {
     },
     /// A read found that the replica is behind.
     ReadRepair,
+    /// A new write for a primary in another region (rule 32).
+    Region,
     /// A background task of this shard, which is informed of the result.
     Task(RequestId),
 }
@@ -54,6 +58,10 @@ pub struct Delivery {
 pub struct Deliveries {
     in_flight: BTreeMap<RequestId, Delivery>,
     load: BTreeMap<NodeId, Load>,
+    /// The primaries in other regions that have missed a write since the last tick.
+    missed: BTreeSet<(Partition, NodeId)>,
+    /// How many writes each of them has missed since the start.
+    missed_counts: BTreeMap<NodeId, u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -106,6 +114,21 @@ impl Deliveries {
     /// Ends the deliveries that were not acknowledged in time.
     pub fn take_expired(&mut self, now: Instant) -> Vec<Delivery> {
         self.end_all(|delivery| delivery.deadline <= now)
+    }
+
+    /// Records that a write has not reached a primary in another region.
+    pub fn record_missed(&mut self, partition: Partition, primary: NodeId) {
+        self.missed.insert((partition, primary));
+        *self.missed_counts.entry(primary).or_default() += 1;
+    }
+
+    /// Takes the pairs that need an exchange because of missed writes.
+    pub fn take_missed(&mut self) -> BTreeSet<(Partition, NodeId)> {
+        std::mem::take(&mut self.missed)
+    }
+
+    pub const fn missed_counts(&self) -> &BTreeMap<NodeId, u64> {
+        &self.missed_counts
     }
 
     pub fn len(&self) -> usize {

@@ -241,6 +241,11 @@ impl Probes {
         self.0.get(peer).map_or(MIN_TIMEOUT, ProbeState::timeout)
     }
 
+    /// The lowest recent latency of a probe, at most its timeout. Zero if there has been none.
+    pub fn probe_time(&self, peer: NodeId) -> Duration {
+        self.0.get(peer).and_then(|state| state.probe_time).unwrap_or_default().min(MAX_TIMEOUT)
+    }
+
     /// Converts a deadline to a peer's clock, erring on the early side. If that clock is unknown, the result
     /// is already expired. Returns `None` for a peer that is not probed.
     pub fn deadline_at(&self, peer: NodeId, deadline: Deadline) -> Option<ProcessTime> {

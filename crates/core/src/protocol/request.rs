@@ -19,7 +19,7 @@ use crate::protocol::changes::{ChangesPage, ChangesRequest};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::keys::{KeysPage, KeysRequest};
 use crate::protocol::members::{IndexQuery, IndexResponse};
-use crate::quorum::{ImpossibleQuorum, QuorumOptions};
+use crate::quorum::{ImpossibleQuorum, QuorumSettings};
 use crate::strong::{Refusal, Work};
 use crate::time::Deadline;
 use crate::token::PartitionCount;
@@ -46,7 +46,7 @@ pub enum Operation {
     Get {
         key: ObjectKey,
         /// `r`, `pr` and the mode.
-        quorum: QuorumOptions,
+        quorum: QuorumSettings,
         /// Whether to include a context in the reply. Only needed if the client will write back.
         with_context: bool,
     },
@@ -56,7 +56,7 @@ pub enum Operation {
     Delete {
         key: ObjectKey,
         /// The quorums of both the read and the write.
-        quorum: QuorumOptions,
+        quorum: QuorumSettings,
     },
     /// List a bucket's keys in one partition, in token order.
     List(Box<ListRequest>),
@@ -185,8 +185,8 @@ pub struct PutRequest {
     /// The sealed context that the client sent back. A put without one replaces nothing.
     pub context: Option<SealedContext>,
     pub value: NewValue,
-    /// `w`, `pw`, `dw`, `node_confirms` and the mode.
-    pub quorum: QuorumOptions,
+    /// `w`, `pw`, `dw`, `node_confirms`, `region_confirms` and the mode.
+    pub quorum: QuorumSettings,
     /// The write's rank under last-write-wins.
     pub precedence: Precedence,
 }
@@ -254,7 +254,7 @@ pub struct ListRequest {
     /// Maximum number of keys to return; at least 1.
     pub limit: u32,
     /// `r`: the number of replicas to query.
-    pub quorum: QuorumOptions,
+    pub quorum: QuorumSettings,
     /// If set, lists an object's member rows with their full states instead of keys.
     pub members: Option<MemberListing>,
 }
@@ -349,6 +349,8 @@ pub struct ReplicaCounts {
     pub configured: u8,
     /// The actual number of replicas, which is below `n` if the ring has too few nodes.
     pub existing: u8,
+    /// The regions in which a write has reached its quorum; 0 unless the cluster has several.
+    pub regions: u8,
 }
 
 impl ReplicaCounts {
@@ -435,6 +437,11 @@ pub enum RequestError {
         needed: u8,
         reachable: u8,
     },
+    /// Too few regions have a write quorum that can be reached. Nothing was sent.
+    #[error(
+        "{reachable} of {needed} regions that are needed can be reached: try again, or ask for a lower region_confirms"
+    )]
+    NotEnoughRegions { needed: u8, reachable: u8 },
     /// The put would raise the number of siblings above the bucket's limit, or make the object too large to be sent.
     #[error(
         "the object would have {siblings} siblings, and may have {max}: read it, merge them, and put the result with its context"
@@ -459,7 +466,7 @@ pub enum RequestError {
         "the disk of the node is nearly full: new values are refused until there is more space; reads and deletes still work"
     )]
     DiskReserve,
-    /// The node has no ring yet, or has left the cluster.
+    /// The node has no ring yet, has left the cluster, or is in a region that joins or leaves.
     #[error("this node is not a member of its cluster (its /readyz says why): ask another node")]
     NotMember,
     /// The deadline passed before anything was sent.

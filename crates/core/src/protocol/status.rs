@@ -8,6 +8,7 @@ use crate::merkle::TreeSum;
 use crate::object::BucketName;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::stored::BucketPart;
+use crate::ring::RegionId;
 use crate::staleness::WriteDelays;
 use crate::time::{Instant, WallTime};
 use crate::token::Partition;
@@ -19,6 +20,8 @@ pub struct ShardStatus {
     /// For each partition, the other owners that may be missing writes: those that are unreachable, or have
     /// not completed an exchange with this node since they returned.
     pub lagging_owners: BTreeMap<Partition, BTreeSet<NodeId>>,
+    /// The replication to each other region.
+    pub regions: BTreeMap<RegionId, RegionStatus>,
     /// The hints stored on this shard, by owner.
     pub hints: BTreeMap<NodeId, HintStats>,
     /// Whether the shard is still counting the hints that it found at startup. While this is set, `hints` is
@@ -45,6 +48,9 @@ impl ShardStatus {
     pub fn merge(&mut self, other: Self) {
         self.partitions.extend(other.partitions);
         self.lagging_owners.extend(other.lagging_owners);
+        for (region, status) in other.regions {
+            self.regions.entry(region).or_default().merge(status);
+        }
         for (owner, stats) in other.hints {
             self.hints.entry(owner).or_default().merge(stats);
         }
@@ -60,6 +66,22 @@ impl ShardStatus {
             let total = self.stored.entry(bucket).or_default();
             *total = total.plus(part);
         }
+    }
+}
+
+/// How far another region is behind this node (rule 32).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RegionStatus {
+    /// The copies of writes that did not reach the region directly, and were left to exchanges.
+    pub undelivered: u64,
+    /// When the stalest pair of replicas that this node compares was last in sync. `None` if it compares none.
+    pub compared_at: Option<Instant>,
+}
+
+impl RegionStatus {
+    pub fn merge(&mut self, other: Self) {
+        self.undelivered += other.undelivered;
+        self.compared_at = self.compared_at.into_iter().chain(other.compared_at).min();
     }
 }
 

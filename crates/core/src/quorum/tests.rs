@@ -14,8 +14,8 @@ fn level() -> impl Strategy<Value = Option<Level>> {
 
 prop_compose! {
     fn options()(r in level(), pr in level(), w in level(), pw in level(), dw in level(), nc in level())
-        -> QuorumOptions {
-        QuorumOptions { r, pr, w, pw, dw, node_confirms: nc, mode: None }
+        -> QuorumSettings {
+        QuorumSettings { r, pr, w, pw, dw, node_confirms: nc, mode: None, region_confirms: None }
     }
 }
 
@@ -41,7 +41,7 @@ proptest! {
     #[test]
     fn defaults_always_resolve(configured in 1_u8..6, missing in 0_u8..6) {
         let existing = configured.saturating_sub(missing).max(1);
-        let defaults = QuorumOptions::default();
+        let defaults = QuorumSettings::default();
         let count = ReplicaCount { configured, existing };
         let write = WriteQuorum::resolve(count, &defaults, &defaults).expect("defaults are possible");
         let read = ReadQuorum::resolve(count, &defaults, &defaults).expect("defaults are possible");
@@ -53,24 +53,24 @@ const THREE_REPLICAS: ReplicaCount = ReplicaCount { configured: 3, existing: 3 }
 
 #[test]
 fn error_names_impossible_option() {
-    let defaults = QuorumOptions::default();
-    let requested = QuorumOptions { w: Some(Level::Count(4)), ..defaults };
+    let defaults = QuorumSettings::default();
+    let requested = QuorumSettings { w: Some(Level::Count(4)), ..defaults };
     let error =
         WriteQuorum::resolve(THREE_REPLICAS, &requested, &defaults).expect_err("w is more than n");
     assert_eq!(error.to_string(), "w=4 can't be met: the bucket keeps n=3 replicas");
-    let requested = QuorumOptions { w: Some(Level::One), dw: Some(Level::Count(2)), ..defaults };
+    let requested = QuorumSettings { w: Some(Level::One), dw: Some(Level::Count(2)), ..defaults };
     let error =
         WriteQuorum::resolve(THREE_REPLICAS, &requested, &defaults).expect_err("dw is more than w");
     assert_eq!(error.to_string(), "dw=2 can't be met: the request waits for only w=1 answers");
-    let requested = QuorumOptions { r: Some(Level::Count(0)), ..defaults };
+    let requested = QuorumSettings { r: Some(Level::Count(0)), ..defaults };
     let error = ReadQuorum::resolve(THREE_REPLICAS, &requested, &defaults).expect_err("r is zero");
     assert_eq!(error.to_string(), "r=0 waits for no replica: use at least 1");
 }
 
 #[test]
 fn explicit_sub_quorum_raises_default_total() {
-    let defaults = QuorumOptions::default();
-    let requested = QuorumOptions { pw: Some(Level::All), ..defaults };
+    let defaults = QuorumSettings::default();
+    let requested = QuorumSettings { pw: Some(Level::All), ..defaults };
     let quorum = WriteQuorum::resolve(THREE_REPLICAS, &requested, &defaults)
         .expect("pw=3 of n=3 is possible");
     assert_eq!((quorum.w(), quorum.pw(), quorum.dw()), (3, 3, 2));
@@ -90,9 +90,9 @@ fn levels_parse_from_numbers_and_keywords() {
 
 #[test]
 fn write_quorum_is_capped_for_smaller_ring() {
-    let defaults = QuorumOptions::default();
+    let defaults = QuorumSettings::default();
     let requested =
-        QuorumOptions { w: Some(Level::Count(3)), r: Some(Level::Count(3)), ..defaults };
+        QuorumSettings { w: Some(Level::Count(3)), r: Some(Level::Count(3)), ..defaults };
     let count = ReplicaCount { configured: 3, existing: 1 };
     let quorum = WriteQuorum::resolve(count, &requested.capped_to(1), &defaults)
         .expect("one replica exists");

@@ -6,6 +6,8 @@
 //! least that long after the loss was detected. The list of unreadable partitions is persisted. After a
 //! restart, the wait starts over if any data was lost.
 //!
+//! With several regions, it need not wait for all owners (rule 32).
+//!
 //! If all owners have lost their data, the first to notice becomes readable. The others could mistake it for
 //! an owner that kept its store, and wait for each other forever. To prevent this, the first owner records
 //! the others on disk and keeps reporting the total loss to each until it is readable too. The report
@@ -112,6 +114,17 @@ impl Recovery {
         owners.all(|owner| {
             self.lost.get(owner).is_some_and(|lost| Some(lost.pulled_at) >= last_detected)
         })
+    }
+
+    /// Whether this node has read its whole region, which has its ordinary writes, and half of all owners, which
+    /// overlap every majority that has decided a strong key. Only that half must be readable.
+    fn covers_region_and_half(&self, view: &View, ring: &Ring, partition: Partition) -> bool {
+        let owners = &ring.table[partition.index()];
+        let local_owners = ring.primaries(view.region, partition, u8::MAX);
+        let synced = owners.iter().filter(|owner| self.synced_with.contains(owner)).count();
+        ring.has_several_regions()
+            && live_co_owners(view, local_owners).all(|owner| self.pulled_from.contains(owner))
+            && 2 * synced >= owners.len()
     }
 }
 
@@ -297,6 +310,11 @@ impl ReadablePartitions {
         }
     }
 
+    /// Whether this node has pulled an unreadable partition from the peer.
+    pub fn has_pulled_from(&self, partition: Partition, peer: NodeId) -> bool {
+        self.unreadable.get(&partition).is_some_and(|recovery| recovery.pulled_from.contains(&peer))
+    }
+
     /// The (partition, departing owner) pairs that are the last step of a recovery.
     pub fn awaited_leavers(&self, view: &View) -> Vec<(Partition, NodeId)> {
         let Some(ring) = &view.ring else { return Vec::new() };
@@ -339,10 +357,12 @@ impl ReadablePartitions {
             batch.delete(Keyspace::Meta, shared_loss_key(partition, owner));
         }
         for partition in recovered {
-            let Recovery { lost, synced_with, .. } =
-                self.unreadable.remove(&partition).expect("it was just found");
+            let recovery = self.unreadable.remove(&partition).expect("it was just found");
+            let read_ring = view.placement(ring, partition, None).read_ring;
+            let is_total_loss = !recovery.covers_region_and_half(view, read_ring, partition);
+            let Recovery { lost, synced_with, .. } = recovery;
             for (owner, PeerLoss { lost_at, .. }) in
-                lost.into_iter().filter(|(owner, _)| !synced_with.contains(owner))
+                lost.into_iter().filter(|(owner, _)| is_total_loss && !synced_with.contains(owner))
             {
                 self.shared_losses
                     .insert((partition, owner), SharedLoss { lost_at, is_readable: false });
@@ -400,6 +420,7 @@ fn is_refilled(view: &View, ring: &Ring, partition: Partition, recovery: &Recove
         return false;
     }
     recovery.is_complete(live_co_owners(view, owners))
+        || owners.contains(&view.me) && recovery.covers_region_and_half(view, ring, partition)
 }
 
 /// Whether this node is the partition's only live owner, so that lost data can't be recovered.

@@ -11,7 +11,7 @@ use crate::protocol::effect::Effect;
 use crate::protocol::message::RequestId;
 use crate::protocol::observe::Observation;
 use crate::protocol::request::{ListPage, ListRequest, Precedence};
-use crate::quorum::QuorumOptions;
+use crate::quorum::QuorumSettings;
 use crate::strong::{EncodedStrong, LocalState};
 use crate::time::{Deadline, Instant, Stamp, WallTime};
 use crate::token::PartitionCount;
@@ -89,7 +89,7 @@ fn list(replica: &mut Replica, limit: u32, disk: &Disk) -> Vec<ListPage> {
         partition: Partition::new(0),
         after: None,
         limit,
-        quorum: QuorumOptions::default(),
+        quorum: QuorumSettings::default(),
         members: None,
     };
     let mut pages = Vec::new();

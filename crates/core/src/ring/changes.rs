@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::plan::{Change, PlanError};
 use crate::identity::NodeId;
-use crate::ring::{Member, Ring, StagedChange};
+use crate::ring::{MAX_REPLICAS, Member, Region, RegionId, Ring, StagedChange};
 
 /// The members after the changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PlannedMembers {
+    pub(super) regions: Vec<Region>,
     pub(super) members: BTreeMap<NodeId, Member>,
     /// Former members, which may not return.
     pub(super) removed: BTreeSet<NodeId>,
@@ -25,6 +26,7 @@ impl PlannedMembers {
     /// The members of a ring, unchanged.
     pub(super) fn from_ring(ring: &Ring) -> Self {
         Self {
+            regions: ring.regions.clone(),
             members: ring.members.clone(),
             removed: ring.removed.clone(),
             dead: ring.dead.clone(),
@@ -32,6 +34,13 @@ impl PlannedMembers {
             rejoined: Vec::new(),
             replicas: ring.replicas,
         }
+    }
+
+    /// The members of one region.
+    pub(super) fn restricted_to(&self, region: &Region) -> Self {
+        let mut part = Self { regions: vec![region.clone()], ..self.clone() };
+        part.members.retain(|_, member| member.region == region.id);
+        part
     }
 }
 
@@ -50,7 +59,8 @@ enum Departure {
 /// treated as that member rejoining after losing its directory.
 pub(super) fn apply_changes(ring: &Ring, changes: &[Change]) -> Result<PlannedMembers, PlanError> {
     let mut members = ring.members.clone();
-    let joining = apply_joins(ring, changes, &mut members)?;
+    let regions = planned_regions(ring, changes)?;
+    let joining = apply_joins(ring, &regions, changes, &mut members)?;
     let reweighted = apply_weights_and_zones(changes, &mut members)?;
     let departures = departures(ring, changes)?;
     let mut replaced = BTreeMap::new();
@@ -60,6 +70,11 @@ pub(super) fn apply_changes(ring: &Ring, changes: &[Change]) -> Result<PlannedMe
         let old_member = members.remove(old).ok_or_else(|| not_a_member(*old))?;
         let Departure::ReplacedBy(new) = *departure else { continue };
         check_replacement(ring, new, &replaced)?;
+        if let Some(member) = members.get(&new).filter(|member| member.region != old_member.region)
+        {
+            let (old, new) = (old_member.name, member.name.clone());
+            return Err(PlanError::ReplacementInOtherRegion { old, new });
+        }
         replaced.insert(*old, new);
         if members.get(&new).is_some_and(|member| member.name == old_member.name) {
             // The old directory is lost, so the old id will never be used again.
@@ -87,20 +102,57 @@ pub(super) fn apply_changes(ring: &Ring, changes: &[Change]) -> Result<PlannedMe
         _ => None,
     });
     let replicas = replicas.unwrap_or(ring.replicas);
-    Ok(PlannedMembers { members, removed, dead, replaced, rejoined, replicas })
+    let regions = ring.next_regions(regions, &members);
+    if regions.len() * usize::from(replicas) > MAX_REPLICAS.into() {
+        return Err(PlanError::TooManyOwners { regions: regions.len(), replicas });
+    }
+    if !regions.iter().any(|region| ring.is_complete_in(region.id)) {
+        return Err(PlanError::NoRegionStays);
+    }
+    Ok(PlannedMembers { regions, members, removed, dead, replaced, rejoined, replicas })
+}
+
+/// The ring's regions under their new names, followed by those that joining nodes add.
+fn planned_regions(ring: &Ring, changes: &[Change]) -> Result<Vec<Region>, PlanError> {
+    let mut regions = ring.regions.clone();
+    for Change { change, .. } in changes {
+        match change {
+            StagedChange::RenameRegion(name, _) if regions.len() == 1 && changes.len() == 1 => {
+                regions[0].name.clone_from(name);
+            }
+            StagedChange::RenameRegion(..) => {
+                let message = "only the single region of a cluster can be renamed, in a plan without other changes";
+                return Err(PlanError::InvalidChange(message.to_owned()));
+            }
+            StagedChange::Join { region: Some(name), .. }
+                if regions.iter().all(|region| region.name != *name) =>
+            {
+                let id = RegionId(regions.last().map_or(0, |last| last.id.0.saturating_add(1)));
+                regions.push(Region { id, name: name.clone(), removals: Some(0) });
+            }
+            _ => {}
+        }
+    }
+    Ok(regions)
 }
 
 /// Adds the nodes that join. Returns their ids.
 fn apply_joins(
     ring: &Ring,
+    regions: &[Region],
     changes: &[Change],
     members: &mut BTreeMap<NodeId, Member>,
 ) -> Result<BTreeSet<NodeId>, PlanError> {
     let mut joining = BTreeSet::new();
     for Change { node, change } in changes {
-        let StagedChange::Join { name, zone, weight } = change else { continue };
+        let StagedChange::Join { name, zone, region, weight } = change else { continue };
         check_not_removed(ring, *node)?;
-        let member = Member { name: name.clone(), zone: zone.clone(), weight: *weight };
+        let is_named = |candidate: &&Region| {
+            region.as_ref().map_or(regions.len() == 1, |name| candidate.name == *name)
+        };
+        let region =
+            regions.iter().find(is_named).ok_or_else(|| PlanError::MissingRegion(name.clone()))?.id;
+        let member = Member { name: name.clone(), zone: zone.clone(), region, weight: *weight };
         if members.insert(*node, member).is_some() {
             let message =
                 format!("node {node} ({name}) can't join: it is already a member, or joins twice");
@@ -148,7 +200,8 @@ fn departures(ring: &Ring, changes: &[Change]) -> Result<BTreeMap<NodeId, Depart
             | StagedChange::Weight(_)
             | StagedChange::Zone(_)
             | StagedChange::Replicas(_)
-            | StagedChange::Rebalance(_) => continue,
+            | StagedChange::Rebalance(_)
+            | StagedChange::RenameRegion(..) => continue,
         };
         if !ring.members.contains_key(node) {
             return Err(not_a_member(*node));

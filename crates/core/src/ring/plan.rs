@@ -4,6 +4,7 @@
 //! number of replicas (`ideals`), assign the partitions to members with the fewest moves (`assign`), and
 //! order each partition's replicas (`order`, `positions`). The goals, most important first: distinct nodes, distinct
 //! zones, balance within one partition of the ideal, few moves, even shards. A staged rebalance swaps the last two.
+//! All steps but the first run once for each region (rule 32).
 
 use std::collections::BTreeSet;
 
@@ -12,10 +13,10 @@ use super::changes::{PlannedMembers, apply_changes};
 use super::input::PlanInput;
 use super::order::{OwnerChange, OwnerDraft, draft_owners, zones_of};
 use super::positions;
-use super::warnings::{fewer_replicas_warning, shard_warnings, warnings};
+use super::warnings::{cluster_warnings, region_warnings, shard_warnings};
 use crate::identity::NodeId;
 use crate::lifecycle::Databases;
-use crate::ring::{Ring, RingVersion, ShardCounts, StagedChange, Walks};
+use crate::ring::{MAX_REPLICAS, Ring, RingCache, RingVersion, ShardCounts, StagedChange};
 use crate::token::Partition;
 
 /// A staged change, and the node that it applies to.
@@ -77,6 +78,30 @@ pub enum PlanError {
     /// No member would be left.
     #[error("no member would be left: a cluster's last node can't leave it")]
     NoMembers,
+    /// A node without a region joins a ring that has several.
+    #[error(
+        "{0} asks to join without a region, but the cluster would have several: start it again with --region"
+    )]
+    MissingRegion(String),
+    #[error(
+        "{new} can't replace {old}, which is in another region: start it with the same --region, or let it join and {old} leave"
+    )]
+    ReplacementInOtherRegion { old: String, new: String },
+    #[error(
+        "{regions} regions with {replicas} replicas each would give a partition more than {MAX_REPLICAS} owners: lower `stator cluster replicas`, or check the nodes' --region"
+    )]
+    TooManyOwners { regions: usize, replicas: u8 },
+    /// No region would serve requests during the change.
+    #[error(
+        "no region would have all data both before and after this change: let the new region join first, and the old one leave afterwards"
+    )]
+    NoRegionStays,
+    /// Buckets wait for more regions than the ring would have.
+    #[error(
+        "too few regions would be left for {}. Lower that with `stator bucket set`, or drop the change with `stator cluster discard`",
+        quorums.join(", ")
+    )]
+    TooFewRegions { quorums: Vec<String> },
 }
 
 /// Like [`plan_with_shards`], but assumes one shard per node.
@@ -94,28 +119,29 @@ pub fn plan_with_shards(
     changes: &[Change],
 ) -> Result<Plan, PlanError> {
     let membership = apply_changes(ring, changes)?;
-    let input = PlanInput::new(ring, &membership);
-    let PlanInput { sites, ideals, holders, demand, .. } = &input;
-    let shard_counts: Vec<u8> = sites.iter().map(|site| shards.get(site.node)).collect();
     let is_rebalance =
         changes.iter().any(|change| matches!(change.change, StagedChange::Rebalance(_)));
     let priority = if is_rebalance { Priority::EvenShards } else { Priority::FewestMoves };
-    let assignment =
-        assign(AssignInput { sites, ideals, holders, shards: &shard_counts }, *demand, priority);
-    let drafts = order_owners(ring, &membership, &input, &assignment);
-    let moves = drafts.iter().flat_map(|draft| draft.moves.iter().cloned()).collect();
-    let mut table: Vec<Vec<NodeId>> = drafts.into_iter().map(|draft| draft.owners).collect();
-    positions::balance(&mut table, &ring.table);
-    debug_assert!(
-        table.iter().all(|owners| {
-            let members: BTreeSet<_> =
-                owners.iter().filter(|node| membership.members.contains_key(node)).collect();
-            members.len() == owners.len() && owners.len() as u64 == demand.replicas
-        }),
-        "each partition has all its replicas, on distinct members"
-    );
-    let mut warnings = warnings(&membership.members, membership.replicas, &input);
-    warnings.extend(fewer_replicas_warning(ring.replicas, membership.replicas));
+    let (mut table, mut moves, mut warnings) =
+        (vec![Vec::new(); ring.table.len()], Vec::new(), Vec::new());
+    let has_several_regions = membership.regions.len() > 1;
+    let with_region = |name: &str, warning: String| {
+        if has_several_regions { format!("in the region {name}, {warning}") } else { warning }
+    };
+    for region in &membership.regions {
+        let part = plan_region(
+            shards,
+            &ring.restricted_to(region),
+            &membership.restricted_to(region),
+            priority,
+        );
+        for (owners, local_owners) in table.iter_mut().zip(part.table) {
+            owners.extend(local_owners);
+        }
+        moves.extend(part.moves);
+        warnings
+            .extend(part.warnings.into_iter().map(|warning| with_region(&region.name, warning)));
+    }
     if is_rebalance && changes.len() == 1 && table == ring.table && ring.cancellation.is_none() {
         warnings.push(
             "the ring is balanced already, so this changes nothing: drop it with `stator cluster discard`"
@@ -128,12 +154,13 @@ pub fn plan_with_shards(
              and if the old {name} is still running, it is shut out for good"
         )
     }));
-    let ring = Ring {
+    let next = Ring {
         cluster: ring.cluster,
         version: ring.version.next(),
         replicas: membership.replicas,
         replica_history: ring.history_with(membership.replicas),
         partitions: ring.partitions,
+        regions: membership.regions,
         members: membership.members,
         removed: membership.removed,
         dead: membership.dead,
@@ -143,10 +170,48 @@ pub fn plan_with_shards(
         converted: Databases::default(),
         strong_databases: ring.strong_databases,
         table,
-        walks: Walks::default(),
+        cache: RingCache::default(),
     };
-    warnings.extend(shard_warnings(&ring, shards, priority));
-    Ok(Plan { ring, changes: changes.to_vec(), moves, warnings, give_up: BTreeSet::new() })
+    warnings.extend(cluster_warnings(ring, &next));
+    for (region, part) in next.regions.iter().zip(next.region_rings()) {
+        let shard_warnings = shard_warnings(part, shards, priority).into_iter();
+        warnings.extend(shard_warnings.map(|warning| with_region(&region.name, warning)));
+    }
+    Ok(Plan { ring: next, changes: changes.to_vec(), moves, warnings, give_up: BTreeSet::new() })
+}
+
+/// One region's part of a plan.
+struct RegionPlan {
+    table: Vec<Vec<NodeId>>,
+    moves: Vec<Move>,
+    warnings: Vec<String>,
+}
+
+/// Assigns the partitions to the members of one region. `ring` has only its current members.
+fn plan_region(
+    shards: &ShardCounts,
+    ring: &Ring,
+    membership: &PlannedMembers,
+    priority: Priority,
+) -> RegionPlan {
+    let input = PlanInput::new(ring, membership);
+    let PlanInput { sites, ideals, holders, demand, .. } = &input;
+    let shard_counts: Vec<u8> = sites.iter().map(|site| shards.get(site.node)).collect();
+    let assignment =
+        assign(AssignInput { sites, ideals, holders, shards: &shard_counts }, *demand, priority);
+    let drafts = order_owners(ring, membership, &input, &assignment);
+    let moves = drafts.iter().flat_map(|draft| draft.moves.iter().cloned()).collect();
+    let mut table: Vec<Vec<NodeId>> = drafts.into_iter().map(|draft| draft.owners).collect();
+    positions::balance(&mut table, &ring.table);
+    debug_assert!(
+        table.iter().all(|owners| {
+            let members: BTreeSet<_> =
+                owners.iter().filter(|node| membership.members.contains_key(node)).collect();
+            members.len() == owners.len() && owners.len() as u64 == demand.replicas
+        }),
+        "each partition has all its replicas, on distinct members"
+    );
+    RegionPlan { table, moves, warnings: region_warnings(membership.replicas, &input) }
 }
 
 /// Orders the holders of each partition, and records which replicas moved.

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use super::{PlanError, Ring};
 use crate::bucket::{BucketFact, BucketProperties, LastChanges, Moment};
 use crate::object::BucketName;
-use crate::quorum::{Level, QuorumOptions};
+use crate::quorum::{Level, QuorumSettings};
 
-/// The maximum number of replicas of a partition.
+/// The maximum number of replicas of a partition, in all regions together.
 pub const MAX_REPLICAS: u8 = 16;
 /// The maximum number of buckets listed in a message.
 const MAX_LISTED_BUCKETS: usize = 20;
@@ -51,12 +51,13 @@ impl BucketFact {
 
 /// Checks how the ring change from `before` to `after` affects buckets. Returns warnings for buckets whose
 /// `n` changes or whose default quorums no longer overlap. Fails if a default quorum would exceed its
-/// bucket's new `n`.
+/// bucket's new `n`, or the number of regions.
 pub fn check_buckets(
     buckets: &BTreeMap<BucketName, BucketFact>,
     before: &Ring,
     after: &Ring,
 ) -> Result<Vec<String>, PlanError> {
+    check_region_confirms(buckets, before, after)?;
     let mut changed: BTreeMap<(u8, u8), Vec<String>> = BTreeMap::new();
     let (mut too_high, mut stale) = (Vec::new(), Vec::new());
     for (name, fact) in buckets {
@@ -89,12 +90,43 @@ pub fn check_buckets(
             truncate_list(stale).join(", ")
         ));
     }
+    let strong: Vec<String> =
+        buckets.keys().filter(|name| name.is_strong()).map(ToString::to_string).collect();
+    if after.has_several_regions() && !before.has_several_regions() && !strong.is_empty() {
+        warnings.push(format!(
+            "every request for a strong key will wait for another region, in: {}",
+            truncate_list(strong).join(", ")
+        ));
+    }
     Ok(warnings)
 }
 
+/// Fails if a region leaves that a bucket's `region_confirms` needs.
+fn check_region_confirms(
+    buckets: &BTreeMap<BucketName, BucketFact>,
+    before: &Ring,
+    after: &Ring,
+) -> Result<(), PlanError> {
+    // Regions that join or leave confirm nothing during the change.
+    let staying = after.regions.iter().filter(|region| before.region(region.id).is_some()).count();
+    let excessive =
+        |(name, fact): (&BucketName, &BucketFact)| match fact.mutable.quorum.region_confirms {
+            Some(Level::Count(count)) if staying < before.regions.len().min(count.into()) => {
+                Some(format!("region_confirms={count} of {name}"))
+            }
+            _ => None,
+        };
+    let quorums: Vec<String> = buckets.iter().filter_map(excessive).collect();
+    if quorums.is_empty() {
+        Ok(())
+    } else {
+        Err(PlanError::TooFewRegions { quorums: truncate_list(quorums) })
+    }
+}
+
 /// The options that are set to a number.
-fn numeric_options(quorum: &QuorumOptions) -> impl Iterator<Item = (&'static str, u8)> {
-    let QuorumOptions { r, pr, w, pw, dw, node_confirms, .. } = *quorum;
+fn numeric_options(quorum: &QuorumSettings) -> impl Iterator<Item = (&'static str, u8)> {
+    let QuorumSettings { r, pr, w, pw, dw, node_confirms, .. } = *quorum;
     let options =
         [("r", r), ("pr", pr), ("w", w), ("pw", pw), ("dw", dw), ("node_confirms", node_confirms)];
     options.into_iter().filter_map(|(name, level)| match level? {
@@ -105,7 +137,7 @@ fn numeric_options(quorum: &QuorumOptions) -> impl Iterator<Item = (&'static str
 
 /// Whether the bucket's default read and write quorums overlap (r + w > n).
 fn quorums_overlap(properties: &BucketProperties) -> bool {
-    let (n, defaults) = (properties.fixed.n, QuorumOptions::default());
+    let (n, defaults) = (properties.fixed.n, QuorumSettings::default());
     match (properties.read_quorum(n, &defaults), properties.write_quorum(n, &defaults)) {
         (Ok(read), Ok(write)) => u16::from(read.r()) + u16::from(write.w()) > u16::from(n),
         _ => false,

@@ -9,8 +9,8 @@ pub const WHOLE_RING: NodeId = NodeId::new(0);
 /// An uncommitted ring change, requested by an operator or a joining node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StagedChange {
-    /// The node becomes a member.
-    Join { name: String, zone: String, weight: Weight },
+    /// The node becomes a member. It may leave out the name of its region if the ring has only one.
+    Join { name: String, zone: String, region: Option<String>, weight: Weight },
     /// The node hands over its partitions and leaves.
     Leave,
     /// The node is dead, and is removed from the ring.
@@ -26,11 +26,14 @@ pub enum StagedChange {
     /// Balances the members' shards in the successor of the given ring version, even if that moves replicas.
     /// Staged for [`WHOLE_RING`].
     Rebalance(RingVersion),
+    /// Renames the only region of the given ring version. Staged for [`WHOLE_RING`].
+    RenameRegion(String, RingVersion),
 }
 
+/// A join of the only region.
 impl From<Member> for StagedChange {
-    fn from(Member { name, zone, weight }: Member) -> Self {
-        Self::Join { name, zone, weight }
+    fn from(Member { name, zone, weight, .. }: Member) -> Self {
+        Self::Join { name, zone, region: None, weight }
     }
 }
 
@@ -45,6 +48,7 @@ impl StagedChange {
             Self::Zone(_) => StageSlot::Zone,
             Self::Replicas(_) => StageSlot::Replicas,
             Self::Rebalance(_) => StageSlot::Rebalance,
+            Self::RenameRegion(..) => StageSlot::RegionName,
         }
     }
 }
@@ -58,10 +62,11 @@ pub enum StageSlot {
     Zone,
     Replicas,
     Rebalance,
+    RegionName,
 }
 
 impl StageSlot {
     pub const fn is_for_whole_ring(self) -> bool {
-        matches!(self, Self::Replicas | Self::Rebalance)
+        matches!(self, Self::Replicas | Self::Rebalance | Self::RegionName)
     }
 }

@@ -10,6 +10,7 @@ mod sizes;
 
 use super::{Member, Ring, RingVersion, Weight};
 use crate::identity::{ClusterId, NodeId};
+use crate::ring::RegionId;
 use crate::token::PartitionCount;
 
 /// A ring at version 2, for other modules' tests. The first `replicas` members own the only partition.
@@ -19,6 +20,7 @@ pub(crate) fn single_partition_ring(members: u64, replicas: u8) -> Ring {
         name: format!("n{}", id.get()),
         zone: "z".to_owned(),
         weight: Weight::DEFAULT,
+        region: RegionId::FIRST,
     };
     let partitions = PartitionCount::new(1).expect("a power of two");
     let mut ring = Ring::bootstrap(ClusterId::new(1), partitions, replicas, ids[0], member(ids[0]));

@@ -26,6 +26,18 @@ pub struct Tolerance {
     pub under_replicated: u32,
 }
 
+impl Tolerance {
+    /// The failures that both can tolerate.
+    #[must_use]
+    pub fn min(self, other: Self) -> Self {
+        Self {
+            nodes: self.nodes.min(other.nodes),
+            zones: self.zones.min(other.zones),
+            under_replicated: self.under_replicated.max(other.under_replicated),
+        }
+    }
+}
+
 /// Computes how many failures can be tolerated if each partition must keep `min_copies` copies (or its
 /// target, if that is lower).
 pub fn tolerance<'a>(

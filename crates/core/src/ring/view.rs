@@ -15,7 +15,7 @@ use crate::identity::NodeId;
 use crate::lifecycle::Lifecycles;
 use crate::object::BucketName;
 use crate::ring::transfer::{Epoch, MoveLevel, Placement, Transition};
-use crate::ring::{Member, Ring, RingVersion};
+use crate::ring::{Member, Region, RegionId, Ring, RingVersion};
 use crate::time::{ClockOrigin, ClusterClock, EXPIRY_GRACE, MAX_CLOCK_SKEW, Now, WallTime};
 use crate::token::Partition;
 
@@ -34,6 +34,8 @@ pub struct View {
     pub me: NodeId,
     /// The newest known ring, or `None` until the node has founded or joined a cluster.
     pub ring: Option<Arc<Ring>>,
+    /// The region whose replicas serve this node's requests (rule 32).
+    pub region: RegionId,
     /// Peers that may have failed. Affects request routing, never ownership (rule 18, failure detection).
     pub suspected: Arc<BTreeMap<NodeId, Suspicion>>,
     /// All buckets that were created.
@@ -78,6 +80,7 @@ impl View {
         Self {
             me,
             ring: None,
+            region: RegionId::FIRST,
             suspected: Arc::default(),
             buckets: Arc::default(),
             lifecycles: Arc::default(),
@@ -131,14 +134,46 @@ impl View {
             && !self.transition.as_ref().is_some_and(serves_old_ring)
     }
 
-    /// The ring, if this node may coordinate requests. Members may, as may nodes that left gracefully and own
-    /// nothing. Nodes declared dead may not.
+    /// The part of the newest ring that lies in this node's region.
+    pub fn local_ring(&self) -> Option<&Ring> {
+        self.ring.as_ref()?.region(self.region)
+    }
+
+    /// Whether a node is, or has just been, a member in another region than this node.
+    pub fn is_in_other_region(&self, node: NodeId) -> bool {
+        let previous = self.transition.as_deref().map(Transition::from);
+        let region = self.ring.iter().chain(previous).find_map(|ring| ring.region_of(node));
+        region.is_some_and(|region| region != self.region)
+    }
+
+    /// Whether a region has all data: it is neither joining nor leaving, and has not left (rule 32).
+    #[inline]
+    pub fn is_in_service(&self, region: RegionId) -> bool {
+        let change = self.transition.as_deref().filter(|change| !change.is_marked_settled());
+        self.ring.as_ref().is_some_and(|ring| ring.is_complete_in(region))
+            && change.is_none_or(|change| change.from().is_complete_in(region))
+    }
+
+    /// The ring, if this node may coordinate its clients' requests.
+    #[inline]
     pub fn ring_as_coordinator(&self) -> Option<&Arc<Ring>> {
-        let may_coordinate = |ring: &&Arc<Ring>| {
+        self.ring_as_participant().filter(|_| self.is_in_service(self.region))
+    }
+
+    /// The part of the ring whose logs a change feed on this node follows. A node that has left has none, because it
+    /// no longer learns of new members.
+    pub fn ring_for_feed(&self) -> Option<&Ring> {
+        self.ring_as_member().filter(|_| self.is_in_service(self.region))?.region(self.region)
+    }
+
+    /// The ring, if this node takes part in the cluster. Members do, as do nodes that left gracefully and own
+    /// nothing. Nodes declared dead don't.
+    pub fn ring_as_participant(&self) -> Option<&Arc<Ring>> {
+        let takes_part = |ring: &&Arc<Ring>| {
             let is_known = ring.members.contains_key(&self.me) || ring.removed.contains(&self.me);
             is_known && !self.dead.contains(&self.me)
         };
-        self.ring.as_ref().filter(may_coordinate)
+        self.ring.as_ref().filter(takes_part)
     }
 
     /// The placement of a request in `ring`, which is the newest ring that this node knows. `min_epoch` is
@@ -254,7 +289,9 @@ impl View {
         };
         let placement = self.placement(ring, partition, None);
         let nodes = placement.rings().flat_map(|ring| {
-            ring.table[partition.index()].iter().chain(ring.fallbacks(partition, ring.replicas))
+            let fallbacks =
+                move |region: &Region| ring.fallbacks(region.id, partition, ring.replicas);
+            ring.table[partition.index()].iter().chain(ring.regions.iter().flat_map(fallbacks))
         });
         let read_clock = |node| clocks.get(node).map(|clock| clock.wall_at(now.instant));
         let live_nodes = nodes.filter(|node| !self.dead.contains(node));

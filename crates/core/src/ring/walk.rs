@@ -7,7 +7,6 @@
 //! of two members in the same zone.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::OnceLock;
 
 use super::rendezvous;
@@ -15,10 +14,9 @@ use crate::identity::NodeId;
 use crate::ring::Ring;
 use crate::token::Partition;
 
-/// Each partition's fallback order, computed lazily and cached, since every request needs one. A cloned ring
-/// starts with an empty cache, because it may be modified before use.
+/// Each partition's fallback order, computed lazily and cached, since every request needs one.
 #[derive(Default)]
-pub struct Walks(OnceLock<Box<[Walk]>>);
+pub(super) struct Walks(OnceLock<Box<[Walk]>>);
 
 type Walk = OnceLock<Box<[NodeId]>>;
 
@@ -38,27 +36,6 @@ impl Walks {
             walk.into()
         });
         &walk[..walk.len().min(2 * usize::from(n))]
-    }
-}
-
-impl Clone for Walks {
-    fn clone(&self) -> Self {
-        Self::default()
-    }
-}
-
-/// The cache is derived from the rest of the ring, so it doesn't affect equality.
-impl PartialEq for Walks {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
-impl Eq for Walks {}
-
-impl fmt::Debug for Walks {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Walks")
     }
 }
 

@@ -1,46 +1,72 @@
 //! Warns an operator, before a commit, about failures that the new ring won't survive.
 
-use std::collections::BTreeMap;
-
 use super::assign::Priority;
 use super::ideals::zone_total;
 use super::input::PlanInput;
-use crate::identity::NodeId;
-use crate::ring::{Member, Ring, ShardCounts, ShardUtilization};
+use crate::ring::{Ring, ShardCounts, ShardUtilization};
 
 /// A plan warns if the cluster can use less than this fraction of its shards.
 const MIN_SHARD_UTILIZATION: f64 = 0.8;
 /// The minimum gain in utilization for which a rebalance is suggested.
 const MIN_REBALANCE_GAIN: f64 = 0.1;
 
-/// Returns the warnings about member count and zones, if any.
-pub(super) fn warnings(
-    members: &BTreeMap<NodeId, Member>,
-    replicas: u8,
-    input: &PlanInput,
-) -> Vec<String> {
+/// Returns the warnings about one region's member count and zones, if any.
+pub(super) fn region_warnings(replicas: u8, input: &PlanInput) -> Vec<String> {
     let mut warnings = Vec::new();
     let replicas = usize::from(replicas.max(1));
-    if members.len() < replicas {
+    if input.sites.len() < replicas {
         warnings.push(format!(
             "{} for {replicas} replicas: each partition has only {} until more nodes join",
-            pluralize(members.len(), "member"),
+            pluralize(input.sites.len(), "member"),
             pluralize(input.demand.replicas as usize, "replica"),
         ));
-    }
-    if members.len() == 2 {
-        warnings.push(
-            "with two members, both must be up to change the ring: with a third, one may be down"
-                .to_owned(),
-        );
     }
     warnings.extend(shared_zones_warning(input));
     warnings.extend(uneven_zone_warnings(input));
     warnings
 }
 
+/// Returns the warnings about the whole cluster for a change from `before` to `after`.
+pub(super) fn cluster_warnings(before: &Ring, after: &Ring) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if after.members.len() == 2 {
+        warnings.push(
+            "with two members, both must be up to change the ring: with a third, one may be down"
+                .to_owned(),
+        );
+    }
+    warnings.extend(fewer_replicas_warning(before.replicas, after.replicas));
+    for region in after.regions.iter().filter(|region| before.region(region.id).is_none()) {
+        warnings.push(format!(
+            "this adds the region {}, which gets a copy of all data. If its nodes belong in {}, start them again with that --region",
+            region.name,
+            before.region_names(),
+        ));
+    }
+    for region in before.regions.iter().filter(|region| after.region(region.id).is_none()) {
+        warnings.push(format!(
+            "this removes the region {}: send its clients to another one first",
+            region.name
+        ));
+    }
+    let has_half = |part: &Ring| {
+        after.has_several_regions() && 2 * part.target_replicas() >= after.target_replicas()
+    };
+    let essential =
+        after.regions.iter().zip(after.region_rings()).filter(|(_, part)| has_half(part));
+    let names: Vec<&str> = essential.map(|(region, _)| region.name.as_str()).collect();
+    if !names.is_empty() {
+        warnings.push(format!(
+            "strong keys need a majority of all {} owners, so they stop if the region {} is lost or cut off. Of three equal regions, any one may be lost",
+            after.target_replicas(),
+            names.join(" or "),
+        ));
+    }
+    warnings
+}
+
 /// Warns of the redundancy that is lost if `replicas` is lowered.
-pub(super) fn fewer_replicas_warning(before: u8, after: u8) -> Option<String> {
+fn fewer_replicas_warning(before: u8, after: u8) -> Option<String> {
     let risk = match after {
         1 => {
             ". The loss of a disk then loses data, and a node that is down makes its keys unreadable"

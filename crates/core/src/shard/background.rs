@@ -195,7 +195,11 @@ impl Shard {
             DeliveryReason::Hint { owner } if result.is_ok() => {
                 self.handoff.on_delivered(owner, delivery, &mut self.shared.context(env));
             }
-            DeliveryReason::Hint { .. } | DeliveryReason::ReadRepair => {}
+            DeliveryReason::Region if result.is_err() => {
+                let partition = partition_of(&self.shared.view, &delivery.key);
+                self.shared.deliveries.record_missed(partition, delivery.to);
+            }
+            DeliveryReason::Hint { .. } | DeliveryReason::ReadRepair | DeliveryReason::Region => {}
             DeliveryReason::Task(id) => {
                 let event = match result {
                     Ok(()) => Event::Delivered,

@@ -33,7 +33,8 @@ impl Shard {
         }
         let (view, n) = (&self.shared.view, self.shared.view.bucket(&request.bucket).fixed.n);
         let is_primary = |partition| {
-            !view.is_moving(partition) && ring.primaries(partition, n).contains(&view.me)
+            !view.is_moving(partition)
+                && ring.primaries(view.region, partition, n).contains(&view.me)
         };
         Ok(self.shared.replica.changes_page(request, is_primary, env.store, env.out))
     }
@@ -58,8 +59,8 @@ impl Shard {
         // A departing owner may have been behind, so readers must scan once it no longer serves gets. Usually
         // its successor's log triggers that scan. Without a successor, the remaining owners log the partition
         // again.
-        let has_no_successors =
-            ring.members.len() < usize::from(ring.replicas) || ring.cancellation.is_some();
+        let members = self.shared.view.local_ring().map_or(0, |local| local.members.len());
+        let has_no_successors = members < usize::from(ring.replicas) || ring.cancellation.is_some();
         let owned = self.shared.slot.partitions(&self.shared.view).filter(|&partition| {
             ring.owns(self.config.me, partition)
                 && self.shared.readable.contains(partition)

@@ -227,7 +227,7 @@ impl Shard {
         };
         match input {
             Input::Peer { from, message } if is_refused => {
-                self.refuse(from, &message, RefusalCause::Overloaded, env)
+                self.refuse(from, &message, RefusalCause::Overloaded, env);
             }
             Input::Client(request) if is_refused => {
                 env.out.push(Effect::Reply {

@@ -73,7 +73,7 @@ fn is_first_healthy_primary(key: &ObjectKey, cx: &StepContext<'_>) -> bool {
     let (partition, me) = (partition_of(cx.view, key), cx.view.me);
     let n = cx.view.bucket(key.bucket()).fixed.n;
     let mut primaries =
-        cx.view.placement(ring, partition, None).read_ring.primaries(partition, n).iter();
-    primaries.find(|&&node| node == me || cx.peers.is_healthy(cx.view, cx.now.instant, node))
-        == Some(&me)
+        cx.view.placement(ring, partition, None).read_ring.all_primaries(partition, n);
+    primaries.find(|&node| node == me || cx.peers.is_healthy(cx.view, cx.now.instant, node))
+        == Some(me)
 }

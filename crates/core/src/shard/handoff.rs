@@ -243,11 +243,17 @@ fn deliver_or_readdress(
         (placement.owns(owner, partition), cx.view.is_fallback(partition));
     // A hint for a dead node still counts as a copy, so a fallback keeps it until a new ring replaces that
     // node. If this node is not a fallback, the hint goes to all live owners of the partition.
+    // Hints stay in their owner's region, unless that has left.
+    let candidates = ring.region_of(owner).into_iter().chain([cx.view.region]);
+    let mut candidates = candidates.chain(ring.regions.iter().map(|region| region.id));
+    let region = candidates
+        .find(|&region| !ring.primaries(region, partition, n).is_empty())
+        .unwrap_or_default();
     let is_orphaned = !is_alive(&owner) && !is_fallback;
     if !is_owner || is_orphaned {
         let live_nodes =
             |nodes: &[NodeId]| nodes.iter().copied().filter(is_alive).collect::<Vec<_>>();
-        let mut new_owners = live_nodes(ring.primaries(partition, n));
+        let mut new_owners = live_nodes(ring.primaries(region, partition, n));
         // In a bucket with a low `n`, all primaries may be dead while other owners are alive. Keeping the
         // hint here would then block the ring change forever, so the dead nodes could never be removed.
         if is_orphaned || new_owners.is_empty() && !is_fallback {
@@ -266,7 +272,7 @@ fn deliver_or_readdress(
     } else if is_fallback {
         None
     } else {
-        ring.fallbacks(partition, n).iter().copied().find(|&node| is_healthy(node))
+        ring.fallbacks(region, partition, n).iter().copied().find(|&node| is_healthy(node))
     };
     let Some(to) = to.filter(|&to| !cx.deliveries.is_in_flight(to, &hint.key)) else { return true };
     let round = cx.replica.rounds.get(partition);

@@ -29,7 +29,9 @@ impl Shard {
     /// Whether an error is transient. `ring` is the newest ring known to exist.
     pub(super) fn is_transient(&self, error: &RequestError, ring: RingVersion) -> bool {
         match error {
-            RequestError::NotEnoughReplicas { .. } => self.is_connecting || self.is_behind(ring),
+            RequestError::NotEnoughReplicas { .. } | RequestError::NotEnoughRegions { .. } => {
+                self.is_connecting || self.is_behind(ring)
+            }
             RequestError::Moving { .. } | RequestError::NotMember => self.is_behind(ring),
             _ => false,
         }

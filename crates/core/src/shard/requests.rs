@@ -266,7 +266,9 @@ impl Shard {
             Admission::Full => Err(RequestError::Overloaded),
             Admission::New => self.admit(env.now, deadline),
         };
-        let admission = admission.and_then(|info| self.ring().map(|_| info));
+        // A proposer asks all owners, so its own region need not be in service.
+        let ring = self.shared.view.ring_as_participant().ok_or(RequestError::NotMember);
+        let admission = admission.and_then(|info| ring.map(|_| info));
         self.step_strong(env, |strong, host| match admission {
             Ok(info) => strong.start(info, origin, request, host),
             Err(error) => strong::refuse(origin, request.key, error, host),

@@ -143,13 +143,18 @@ mod tests {
 
     use super::*;
     use crate::identity::ClusterId;
-    use crate::ring::{Member, Ring, Weight};
+    use crate::ring::{Member, RegionId, Ring, Weight};
     use crate::token::PartitionCount;
 
     #[test]
     fn only_owners_propose_once_most_owners_are_dead() {
         let [a, b, survivor, other] = [1, 2, 3, 4].map(NodeId::new);
-        let member = Member { name: "a".into(), zone: String::new(), weight: Weight::DEFAULT };
+        let member = Member {
+            name: "a".into(),
+            zone: String::new(),
+            weight: Weight::DEFAULT,
+            region: RegionId::FIRST,
+        };
         let partitions = PartitionCount::new(1).expect("a power of two");
         let ring = Ring::bootstrap(ClusterId::new(1), partitions, 3, a, member);
         let ring = Some(Arc::new(Ring { table: vec![vec![a, b, survivor]], ..ring }));

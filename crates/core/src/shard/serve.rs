@@ -167,7 +167,9 @@ impl Shard {
         let Purpose::Hint { .. } = incoming.purpose else { return true };
         let n = self.shared.view.bucket(key.bucket()).fixed.n;
         let placement = self.shared.view.placement(ring, partition, None);
-        !placement.rings().any(|ring| ring.fallbacks(partition, n).contains(&self.config.me))
+        !placement.rings().any(|ring| {
+            ring.fallbacks(self.shared.view.region, partition, n).contains(&self.config.me)
+        })
     }
 
     /// Whether a state must be refused because it contains a value and the disk is down to its reserve.

@@ -11,12 +11,12 @@ use crate::object::{BucketName, ConflictRule, ObjectKey};
 use crate::protocol::effect::{DiskLevel, Effect};
 use crate::protocol::query::{Query, QueryId, QueryResponse};
 use crate::protocol::status::{
-    BackgroundCounts, LastComparison, OwnCopy, PartitionStatus, ShardStatus,
+    BackgroundCounts, LastComparison, OwnCopy, PartitionStatus, RegionStatus, ShardStatus,
 };
 use crate::protocol::stored::{BucketPart, PartialUsage};
-use crate::quorum::QuorumOptions;
+use crate::quorum::QuorumSettings;
 use crate::repair::exchange::is_initiator;
-use crate::ring::Ring;
+use crate::ring::{RegionId, Ring};
 use crate::shard::Shard;
 use crate::step::{Env, Phase};
 use crate::token::Partition;
@@ -129,6 +129,7 @@ impl Shard {
         ShardStatus {
             partitions: partitions.collect(),
             lagging_owners: lagging.collect(),
+            regions: self.other_regions(),
             hints: self.shared.hints.index.by_owner(),
             counting_hints: !self.handoff.is_counted(),
             misplaced_hints: self.tasks.transfers.has_misplaced_hints(&self.shared.view),
@@ -150,12 +151,39 @@ impl Shard {
         }
     }
 
+    /// The state of the replication to each other region.
+    fn other_regions(&self) -> BTreeMap<RegionId, RegionStatus> {
+        let Shared { view, deliveries, .. } = &self.shared;
+        let Some(ring) = view.ring.as_ref().filter(|ring| ring.has_several_regions()) else {
+            return BTreeMap::new();
+        };
+        let others = ring.regions.iter().filter(|region| region.id != view.region);
+        let mut regions: BTreeMap<_, _> =
+            others.map(|region| (region.id, RegionStatus::default())).collect();
+        let missed = deliveries
+            .missed_counts()
+            .iter()
+            .map(|(&node, &undelivered)| (node, RegionStatus { undelivered, compared_at: None }));
+        let initiated =
+            self.tasks.schedule().sync_times().filter(|(pair, _)| is_initiator(view.me, *pair));
+        let compared = initiated
+            .map(|((_, node), at)| (node, RegionStatus { undelivered: 0, compared_at: Some(at) }));
+        for (node, status) in missed.chain(compared) {
+            if let Some(total) = ring.region_of(node).and_then(|region| regions.get_mut(&region)) {
+                total.merge(status);
+            }
+        }
+        regions
+    }
+
     /// This shard's usage of each bucket that has a size limit.
     fn limited_bucket_usage(&self) -> BTreeMap<BucketName, BucketPart> {
         let Some(ring) = &self.shared.view.ring else { return BTreeMap::new() };
         let part = |bucket: &BucketName| {
             let n = self.shared.view.bucket(bucket).fixed.n;
-            let is_primary = |p: &Partition| ring.primaries(*p, n).contains(&self.config.me);
+            let is_primary = |p: &Partition| {
+                ring.primaries(self.shared.view.region, *p, n).contains(&self.config.me)
+            };
             let partitions = self.stored_partitions().filter(is_primary);
             let usages = partitions
                 .filter_map(|partition| self.shared.replica.trees.bucket_usage(partition, bucket));
@@ -179,7 +207,8 @@ impl Shard {
             |bucket: &BucketName| self.shared.view.bucket(bucket).fixed.n.min(ring.replicas);
         let partitions = |replicas| {
             let is_counted_here = |&partition: &Partition| {
-                let mut primaries = ring.primaries(partition, replicas).iter();
+                let mut primaries =
+                    ring.primaries(self.shared.view.region, partition, replicas).iter();
                 self.shared.readable.contains(partition)
                     && primaries.find(|node| !excluded.contains(node)) == Some(&self.config.me)
             };
@@ -194,6 +223,7 @@ impl Shard {
         let Shared { phase, peers, view, .. } = &self.shared;
         *phase == Phase::Running
             && self.witness.is_open()
+            && view.is_in_service(view.region)
             && view.ring_as_member().is_some_and(|ring| {
                 self.reaches_quorums(ring, &|peer| peers.is_reachable(view, peer))
             })
@@ -252,8 +282,8 @@ impl Shard {
         let n = ring.replicas;
         let fixed = FixedProperties { n, conflicts: ConflictRule::Siblings };
         let defaults = BucketProperties { fixed, mutable: MutableProperties::default() };
-        let options = QuorumOptions::default();
-        let primaries = ring.primaries(partition, n);
+        let options = QuorumSettings::default();
+        let primaries = ring.primaries(self.shared.view.region, partition, n);
         let primary_count = primaries.len() as u8;
         let (Ok(read_quorum), Ok(write_quorum)) = (
             defaults.read_quorum(primary_count, &options),
@@ -265,8 +295,11 @@ impl Shard {
             let is_self = **node == self.config.me;
             is_self && counts_self || !is_self && is_usable(**node)
         };
-        let available =
-            primaries.iter().chain(ring.fallbacks(partition, n)).filter(is_available).count();
+        let available = primaries
+            .iter()
+            .chain(ring.fallbacks(self.shared.view.region, partition, n))
+            .filter(is_available)
+            .count();
         available >= usize::from(read_quorum.r().max(write_quorum.w()))
     }
 

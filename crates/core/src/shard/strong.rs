@@ -12,6 +12,7 @@ mod request;
 mod routing;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use smallvec::SmallVec;
 
@@ -232,9 +233,7 @@ impl StrongKeys {
         let (epoch, owners) = voters(cx.view, key, None);
         let highest_round = self.highest_rounds.get(&partition).copied().unwrap_or_default();
         let highest_round = highest_round.max(cx.replica.rounds.get(partition).0);
-        let round_trips =
-            owners.iter().flat_map(|set| set.iter()).map(|&owner| cx.peers.round_trip(owner));
-        let round_trip = round_trips.max().unwrap_or_default();
+        let round_trip = max_round_trip(&owners, cx);
         let mut proposer = Proposer::new(cx.view.me, owners.into_vec(), highest_round);
         proposer.round_trip = round_trip;
         let key = key.detached();
@@ -343,6 +342,9 @@ impl StrongKeys {
             return self.hedge_read(id, host);
         };
         if entry.timer.take_if(|timer| *timer <= host.now().instant).is_some() {
+            // With an estimate that is too low, each retry would discard the responses to the previous attempt.
+            let (_, owners) = voters(host.view(), &entry.key, entry.required_epoch);
+            entry.proposer.round_trip = max_round_trip(&owners, &host.cx());
             self.step_proposer(id, host, Proposer::on_timer);
         }
     }
@@ -438,4 +440,11 @@ fn majority(view: &View, key: &ObjectKey) -> u8 {
 fn owner_count(view: &View, key: &ObjectKey) -> u8 {
     let partition = partition_of(view, key);
     view.ring.as_ref().map_or(1, |ring| ring.table[partition.index()].len() as u8)
+}
+
+/// The round trip to the most distant owner. Paxos attempts share a request id, so their samples can be too low.
+fn max_round_trip(owners: &[NodeSet], cx: &StepContext<'_>) -> Duration {
+    let round_trip =
+        |&owner: &NodeId| cx.peers.round_trip(owner).max(cx.peers.probes.probe_time(owner));
+    owners.iter().flat_map(|set| set.iter()).map(round_trip).max().unwrap_or_default()
 }

@@ -115,6 +115,9 @@ const BUSY_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Like [`BUSY_RETRY_DELAY`], but while partitions are moving.
 const MOVING_RETRY_DELAY: Duration = Duration::from_millis(50);
 
+/// How long after a tick an exchange brings missed writes to another region. More of them gather meanwhile.
+const MISSED_WRITE_DELAY: Duration = Duration::from_secs(2);
+
 /// The tasks in progress, together with the parts that start them and act on their results.
 #[derive(Clone, Debug)]
 pub(super) struct Tasks {
@@ -203,7 +206,7 @@ impl Tasks {
     /// Reschedules exchanges after a ring change.
     pub(super) fn on_owners_changed(&mut self, cx: &StepContext<'_>) {
         let pairs: BTreeSet<Pair> = self.pairs(cx).into_iter().collect();
-        self.schedule.retain(|pair| pairs.contains(pair));
+        self.schedule.set_pairs(cx.now.instant, &pairs);
         let should_initiate =
             |pair: &Pair| cx.peers.is_connected(pair.1) && is_initiator(cx.view.me, *pair);
         for pair in pairs.into_iter().filter(should_initiate) {
@@ -214,6 +217,16 @@ impl Tasks {
     /// Starts the tasks that are due, as capacity allows.
     pub(super) fn start_due(&mut self, cx: &mut StepContext<'_>) {
         self.mark_silent_peers(cx);
+        for (partition, primary) in cx.deliveries.take_missed() {
+            // A fallback has nothing to compare. Its hint reaches an owner, whose regular exchanges pass it on.
+            if cx.view.is_replica(partition) {
+                self.schedule.schedule_after(
+                    cx.now.instant,
+                    MISSED_WRITE_DELAY,
+                    (partition, primary),
+                );
+            }
+        }
         make_readable(cx);
         if cx.now.instant >= cx.readable.recovery_starts_at {
             for pair in cx.readable.awaited_leavers(cx.view) {
@@ -267,7 +280,9 @@ impl Tasks {
                 self.schedule.schedule_after(cx.now.instant, RETRY_INTERVAL, pair);
                 continue;
             }
-            if self.exchanges().any(|exchange| exchange.partition() == partition) {
+            if self.exchanges().any(|exchange| exchange.partition() == partition)
+                || self.awaits_local_source(partition, peer, cx)
+            {
                 // Only one exchange per partition at a time, so that two peers don't send the same data.
                 self.schedule.schedule_after(cx.now.instant, retry_delay, pair);
                 continue;
@@ -286,6 +301,27 @@ impl Tasks {
                 None => self.schedule.schedule_after(cx.now.instant, retry_delay, pair),
             }
         }
+    }
+
+    /// Whether an exchange with another region must wait, because an owner in this one can still fill the partition.
+    fn awaits_local_source(
+        &self,
+        partition: Partition,
+        peer: NodeId,
+        cx: &StepContext<'_>,
+    ) -> bool {
+        if cx.readable.contains(partition) || !cx.view.is_in_other_region(peer) {
+            return false;
+        }
+        let Some(ring) = &cx.view.ring else { return false };
+        let ring = cx.view.placement(ring, partition, None).read_ring;
+        let is_source = |&owner: &NodeId| {
+            owner != cx.view.me
+                && cx.peers.is_healthy(cx.view, cx.now.instant, owner)
+                && !cx.readable.has_pulled_from(partition, owner)
+                && self.schedule.is_scheduled((partition, owner))
+        };
+        ring.primaries(cx.view.region, partition, u8::MAX).iter().any(is_source)
     }
 
     fn exchanges(&self) -> impl Iterator<Item = &Exchange> {
@@ -473,7 +509,7 @@ impl Tasks {
         }
         self.exchanges().filter(|exchange| exchange.partition() == partition).any(|exchange| {
             exchange.peer() != from || !exchange.is_first_step() || cx.view.me < from
-        })
+        }) || self.awaits_local_source(partition, from, cx)
     }
 
     pub(super) fn step(&mut self, id: RequestId, event: Event, cx: &mut StepContext<'_>) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{Distribution, WriteDelays};
 use crate::quorum::{
-    ImpossibleQuorum, Level, QuorumOptions, ReadQuorum, ReplicaCount, WriteQuorum,
+    ImpossibleQuorum, Level, QuorumSettings, ReadQuorum, ReplicaCount, WriteQuorum,
 };
 use crate::random::Random;
 
@@ -26,20 +26,20 @@ impl QuorumSetting {
     /// A setting with `n` replicas, where a read queries `r` and a write waits for `w`, of which `dw` must be
     /// on disk (all if `None`).
     pub fn new(n: u8, r: u8, w: u8, dw: Option<u8>) -> Result<Self, ImpossibleQuorum> {
-        let options = QuorumOptions {
+        let options = QuorumSettings {
             r: Some(Level::Count(r)),
             w: Some(Level::Count(w)),
             dw: dw.map(Level::Count),
-            ..QuorumOptions::default()
+            ..QuorumSettings::default()
         };
         Self::from_options(n, &options)
     }
 
     /// Creates a setting with `n` replicas from a request's quorum options, applying the usual defaults.
-    pub fn from_options(n: u8, options: &QuorumOptions) -> Result<Self, ImpossibleQuorum> {
+    pub fn from_options(n: u8, options: &QuorumSettings) -> Result<Self, ImpossibleQuorum> {
         let count = ReplicaCount { configured: n, existing: n };
-        let read = ReadQuorum::resolve(count, options, &QuorumOptions::default())?;
-        let write = WriteQuorum::resolve(count, options, &QuorumOptions::default())?;
+        let read = ReadQuorum::resolve(count, options, &QuorumSettings::default())?;
+        let write = WriteQuorum::resolve(count, options, &QuorumSettings::default())?;
         Ok(Self { n, r: read.r(), w: write.w(), dw: write.dw() })
     }
 

@@ -22,9 +22,9 @@ use stator_core::protocol::request::{
     PutResponse, Response,
 };
 use stator_core::protocol::store::Batch;
-use stator_core::quorum::QuorumOptions;
+use stator_core::quorum::QuorumSettings;
 use stator_core::ring::view::View;
-use stator_core::ring::{Member, Ring, Weight};
+use stator_core::ring::{Member, RegionId, Ring, Weight};
 use stator_core::time::{Deadline, Instant, Now, Stamp, WallTime};
 use stator_core::token::PartitionCount;
 use stator_wire::hello::PROTOCOL;
@@ -143,7 +143,7 @@ impl<W: Observer> Cluster<W> {
             key: key.clone(),
             context,
             value: Content::Value(Value { bytes: value, metadata: Metadata::default() }).into(),
-            quorum: QuorumOptions::default(),
+            quorum: QuorumSettings::default(),
             precedence: Precedence::Newest,
         };
         match self.request(coordinator, Operation::Put(Box::new(request))) {
@@ -160,7 +160,7 @@ impl<W: Observer> Cluster<W> {
         with_context: bool,
     ) -> GetResponse {
         let operation =
-            Operation::Get { key: key.clone(), quorum: QuorumOptions::default(), with_context };
+            Operation::Get { key: key.clone(), quorum: QuorumSettings::default(), with_context };
         match self.request(coordinator, operation) {
             Response::Get(response) => *response,
             other => panic!("a get was answered with {other:?}"),
@@ -265,6 +265,7 @@ fn ring(ids: &[NodeId]) -> Ring {
         name: format!("n{}", id.get()),
         zone: "z".to_owned(),
         weight: Weight::DEFAULT,
+        region: RegionId::FIRST,
     };
     let partitions = PartitionCount::new(PARTITIONS).expect("a power of two");
     let mut ring = Ring::bootstrap(ClusterId::new(1), partitions, 3, ids[0], member(ids[0]));

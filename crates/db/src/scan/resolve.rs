@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use futures_util::future::join_all;
 use stator_core::object::{Key, ObjectState};
 use stator_core::protocol::request::{ListEntry, RequestError};
-use stator_core::quorum::{QuorumMode, QuorumOptions};
+use stator_core::quorum::{QuorumMode, QuorumSettings};
 
 use crate::typed::TypedObject;
 use crate::{Db, Error, outline};
@@ -57,9 +57,9 @@ async fn read_all(db: &Db<'_>, mut entries: Vec<&mut ListEntry>) -> Result<(), E
 
 async fn read(db: &Db<'_>, entry: &mut ListEntry) -> Result<(), Error> {
     let quorum = if entry.key.bucket().is_strong() {
-        QuorumOptions::default()
+        QuorumSettings::default()
     } else {
-        QuorumOptions { mode: Some(QuorumMode::Strict), ..db.quorum }
+        QuorumSettings { mode: Some(QuorumMode::Strict), ..db.quorum }
     };
     let scope = db.budget.scope();
     let db = db.with_budget(&scope).with_quorum(quorum);

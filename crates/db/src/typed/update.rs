@@ -16,7 +16,7 @@ use stator_core::object::{Amount, Cell, Container, Entry, ObjectKey, ObjectState
 use stator_core::protocol::request::{
     GetResponse, NewValue, Outcome, Precedence, PutResponse, RequestError,
 };
-use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
+use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
 use stator_core::time::{Stamp, WallTime};
 use stator_core::types::{
     Change, Document, Edit, Head, Kind, Seen, TypeError, Update, check_tallies, member_rank,
@@ -144,6 +144,13 @@ impl<'a> Updater<'a> {
         Ok(UpdateOutcome { before, after, ack: Some(ack) })
     }
 
+    /// Whether a removal must be written although its members are gone here. An earlier attempt may have timed out
+    /// before another region confirmed it.
+    fn may_repeat_removal(&self, rows: &[GetResponse]) -> bool {
+        self.db.waits_for_regions(self.key.bucket())
+            && rows.iter().any(|row| !row.state.is_unwritten())
+    }
+
     async fn update_members(&self, container: Container) -> Result<UpdateOutcome, Error> {
         let is_replace = matches!(self.update, Update::Set(_));
         let update = match self.update {
@@ -203,7 +210,7 @@ impl<'a> Updater<'a> {
                 || state.entries().iter().any(sets_expiry);
             unconfirmed_head = keeps_rank.then_some(state);
             outcome.ack = Some(ack);
-        } else if outcome.before.is_none() {
+        } else if outcome.before.is_none() && !self.may_repeat_removal(&rows) {
             return Ok(outcome);
         }
         let change_at = |index: usize| {
@@ -288,8 +295,11 @@ impl<'a> Updater<'a> {
             object.is_empty_collection().await == Ok(true)
         };
         // A sloppy quorum may have left a member on a single owner, and it would then expire.
-        let all =
-            QuorumOptions { r: Some(Level::All), mode: Some(QuorumMode::Strict), ..self.db.quorum };
+        let all = QuorumSettings {
+            r: Some(Level::All),
+            mode: Some(QuorumMode::Strict),
+            ..self.db.quorum
+        };
         // But in a bucket with a time to live, that member's writer wanted an expiry too.
         let expects_expiry = bucket_expiry.is_some() && was_emptied(&object.reply.state, container);
         is_empty(self.db.quorum).await && (expects_expiry || is_empty(all).await)

@@ -1,14 +1,14 @@
 use std::future::poll_fn;
 
 use stator_core::admission::{Class, UserId};
-use stator_core::quorum::QuorumOptions;
+use stator_core::quorum::QuorumSettings;
 
 use super::*;
 use crate::me::tests::key;
 
 fn submit(calls: &Calls, seconds: u64) -> Result<Call<'_>, RequestError> {
     let get =
-        Operation::Get { key: key("k"), quorum: QuorumOptions::default(), with_context: true };
+        Operation::Get { key: key("k"), quorum: QuorumSettings::default(), with_context: true };
     let origin = Origin { user: UserId::default(), class: Class::Interactive };
     calls.submit(get, origin, Instant::default(), Duration::from_secs(seconds))
 }

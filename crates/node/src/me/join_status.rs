@@ -56,6 +56,11 @@ impl JoinStatus {
                  `stator cluster replace {name} {me}`. If {name} goes down, this node asks to \
                  replace it automatically"
             ),
+            MembershipObservation::RegionsUnsupported { names } => format!(
+                "this node is in a new region, so it asks to join only when all members run a version with \
+                 regions and have finished their upgrade. It waits for {}",
+                names.join(", ")
+            ),
             MembershipObservation::Removed => {
                 "this node was removed from the ring. If it is still \
                 handing over its data, keep it running until `stator cluster status` reports that \

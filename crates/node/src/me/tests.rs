@@ -2,7 +2,7 @@ use bytes::Bytes;
 use stator_core::object::{BucketName, Key, ObjectKey};
 use stator_core::ring::transfer::Transition;
 use stator_core::ring::view::Suspicion;
-use stator_core::ring::{Member, Ring, Weight};
+use stator_core::ring::{Member, RegionId, Ring, Weight};
 use stator_core::token::PartitionCount;
 use stator_wire::secret::Secret;
 
@@ -38,7 +38,12 @@ pub(crate) fn me(node: NodeId, secret: &[u8]) -> Me {
 }
 
 pub(crate) fn member(name: &str) -> Member {
-    Member { name: name.to_owned(), zone: "z".to_owned(), weight: Weight::DEFAULT }
+    Member {
+        name: name.to_owned(),
+        zone: "z".to_owned(),
+        weight: Weight::DEFAULT,
+        region: RegionId::FIRST,
+    }
 }
 
 pub(crate) fn key(name: &str) -> ObjectKey {

@@ -95,7 +95,7 @@ fn try_start(mut config: NodeConfig) -> Result<Node, StartError> {
     if config.name.is_empty() {
         config.name = identity.default_name(config.join.is_empty());
     }
-    reconcile_with_ring(&mut config, &identity);
+    reconcile_with_ring(&mut config, &identity)?;
     let (store, claim) = claim_store(&config.engine, &data_dir, &mut identity)?;
     log_startup(&config, &identity, claim, &data_dir);
     let store_condition = claim.store_condition();
@@ -173,11 +173,29 @@ fn warn_ignored_settings(config: &NodeConfig, ring: &Ring) {
 }
 
 /// Reconciles the configuration with the ring. The ring's name, zone and weight for this member take
-/// precedence, and differences are logged.
-fn reconcile_with_ring(config: &mut NodeConfig, identity: &Identity) {
-    let Some(Member { name, zone, weight }) = identity.member() else { return };
-    if let Some(ring) = identity.ring() {
-        warn_ignored_settings(config, ring);
+/// precedence, and differences are logged. Another region is an error.
+fn reconcile_with_ring(config: &mut NodeConfig, identity: &Identity) -> Result<(), StartError> {
+    let Some((ring, Member { name, zone, region, weight })) =
+        identity.ring().zip(identity.member())
+    else {
+        return Ok(());
+    };
+    warn_ignored_settings(config, ring);
+    if let Some((configured, actual)) = config.region.as_deref().zip(ring.region_name(*region))
+        && configured != actual
+    {
+        let advice = if ring.has_several_regions() {
+            format!(
+                "to move it, run `stator cluster leave {name}`, and let it join again with an empty data directory"
+            )
+        } else {
+            format!(
+                "to rename the region, first run `stator cluster rename-region {configured}`, and commit"
+            )
+        };
+        return Err(StartError::Config(format!(
+            "{name} is in region {actual}, not {configured}: start it with --region {actual}, or without one; {advice}"
+        )));
     }
     if config.name != *name {
         tracing::warn!("--name {} has no effect: this node is {name} in its cluster", config.name);
@@ -193,6 +211,7 @@ fn reconcile_with_ring(config: &mut NodeConfig, identity: &Identity) {
             "{name} keeps weight {old}: `stator cluster weight {name} {new}` changes it"
         );
     }
+    Ok(())
 }
 
 fn open_store(
@@ -449,6 +468,7 @@ impl NodeParts {
             nonce: identity.nonce,
             name: config.name.clone(),
             zone: config.zone.clone(),
+            region: config.region.clone(),
             weight: config.weight,
             addresses: advertised_addresses(&config.advertise, peer_address),
             seeds: config.join.clone(),

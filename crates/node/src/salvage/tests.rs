@@ -7,7 +7,7 @@ use stator_core::identity::{BootNonce, ClusterId, NodeId};
 use stator_core::lifecycle::Databases;
 use stator_core::membership::facts::Facts;
 use stator_core::protocol::store::{ReadStore, ScanItem};
-use stator_core::ring::{Ring, RingVersion, Walks};
+use stator_core::ring::{Region, Ring, RingCache, RingVersion};
 use stator_core::token::PartitionCount;
 use stator_store::{DiskEngine, FjallSettings};
 
@@ -132,7 +132,7 @@ fn ring() -> Ring {
     table[0] = vec![OTHER];
     Ring {
         replica_history: None,
-        walks: Walks::default(),
+        cache: RingCache::default(),
         cluster: ClusterId::new(7),
         version: RingVersion(1),
         replicas: 2,
@@ -146,6 +146,7 @@ fn ring() -> Ring {
         converted: Databases::default(),
         strong_databases: false,
         table,
+        regions: vec![Region::default()],
     }
 }
 

@@ -39,10 +39,22 @@ fn stats_are_summed_across_shards() {
 
 #[test]
 fn shortfalls_are_counted_by_reason() {
-    let with_fallback =
-        ReplicaCounts { primaries: 1, fallbacks: 1, durable: 2, configured: 3, existing: 3 };
-    let small_ring =
-        ReplicaCounts { primaries: 1, fallbacks: 0, durable: 1, configured: 3, existing: 1 };
+    let with_fallback = ReplicaCounts {
+        primaries: 1,
+        fallbacks: 1,
+        durable: 2,
+        configured: 3,
+        existing: 3,
+        regions: 0,
+    };
+    let small_ring = ReplicaCounts {
+        primaries: 1,
+        fallbacks: 0,
+        durable: 1,
+        configured: 3,
+        existing: 1,
+        regions: 0,
+    };
     let stats = stats_from(&[&[
         put(1, Ok(with_fallback)),
         put(1, Ok(small_ring)),

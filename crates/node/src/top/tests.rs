@@ -1,12 +1,12 @@
 use stator_core::object::{Content, Metadata, Value};
 use stator_core::protocol::request::{ClientResult, Precedence, PutRequest, RequestError};
-use stator_core::quorum::QuorumOptions;
+use stator_core::quorum::QuorumSettings;
 
 use super::*;
 use crate::me::tests::key;
 
 fn get(name: &str) -> Operation {
-    Operation::Get { key: key(name), quorum: QuorumOptions::default(), with_context: true }
+    Operation::Get { key: key(name), quorum: QuorumSettings::default(), with_context: true }
 }
 
 fn put(name: &str, value: &'static [u8]) -> Operation {
@@ -15,7 +15,7 @@ fn put(name: &str, value: &'static [u8]) -> Operation {
         key: key(name),
         context: None,
         value: Content::Value(Value { bytes, metadata }).into(),
-        quorum: QuorumOptions::default(),
+        quorum: QuorumSettings::default(),
         precedence: Precedence::Newest,
     }))
 }

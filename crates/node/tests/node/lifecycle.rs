@@ -9,7 +9,7 @@ use stator_core::identity::ActorId;
 use stator_core::membership::admin::AdminRequest;
 use stator_core::object::{BucketName, Key, ObjectKey, WriteId};
 use stator_core::protocol::request::{Operation, Outcome, RequestError, StrongRequest};
-use stator_core::quorum::QuorumOptions;
+use stator_core::quorum::QuorumSettings;
 use stator_core::strong::{Change, Condition, Work, Write};
 use stator_core::time::WallTime;
 use stator_node::{NodeConfig, NodeHandle, Readiness};
@@ -140,7 +140,7 @@ async fn write_to_hung_shard_is_indeterminate() {
             work: Work::Write(write),
             context: None,
         })),
-        Operation::Delete { key: key("cart"), quorum: QuorumOptions::default() },
+        Operation::Delete { key: key("cart"), quorum: QuorumSettings::default() },
     ] {
         let origin = Origin { user: UserId::default(), class: Class::Continuation };
         let reply = handle.request_from(origin, operation.clone(), Duration::from_millis(1)).await;

@@ -8,7 +8,7 @@ use stator_core::object::{Metadata, ObjectKey, Value, WriteId};
 use stator_core::protocol::request::{
     Operation, RequestError, Response, StrongOutcome, StrongRequest,
 };
-use stator_core::quorum::QuorumOptions;
+use stator_core::quorum::QuorumSettings;
 use stator_core::strong::{Change, Condition, Work, Write};
 use stator_core::time::WallTime;
 use stator_node::{Node, NodeConfig, NodeHandle, StartError, accept_loss};
@@ -148,7 +148,7 @@ async fn lost_old_segment_affects_only_its_values() {
     }
     put(&handle, "replaced", b"new").await.expect("acknowledged");
     assert_eq!(values(&handle, "replaced").await, [b"new"]);
-    let delete = Operation::Delete { key: key("deleted"), quorum: QuorumOptions::default() };
+    let delete = Operation::Delete { key: key("deleted"), quorum: QuorumSettings::default() };
     handle.request(delete, TIMEOUT).await.expect("acknowledged");
     assert!(values(&handle, "deleted").await.is_empty());
     assert_lost(write_strong(&handle, Condition::absent(), "second holder").await);

@@ -13,7 +13,7 @@ use stator_core::object::{BucketName, Content, Key, Metadata, ObjectKey, Value};
 use stator_core::protocol::request::{
     GetResponse, Operation, Precedence, PutRequest, PutResponse, RequestError, Response,
 };
-use stator_core::quorum::{Level, QuorumOptions};
+use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::ring::{Plan, Weight};
 use stator_core::token::PartitionCount;
 use stator_node::{
@@ -62,6 +62,7 @@ pub(crate) fn config(name: &str, data_dir: &Path) -> NodeConfig {
         disk_reserve: DiskReserve::Bytes(0),
         slow_threshold: None,
         traces: stator_node::Traces::default(),
+        region: None,
     }
 }
 
@@ -163,8 +164,8 @@ pub(crate) fn key(name: &str) -> ObjectKey {
 }
 
 /// Returns quorum options with `w` set to `count`.
-pub(crate) fn w(count: u8) -> QuorumOptions {
-    QuorumOptions { w: Some(Level::Count(count)), ..QuorumOptions::default() }
+pub(crate) fn w(count: u8) -> QuorumSettings {
+    QuorumSettings { w: Some(Level::Count(count)), ..QuorumSettings::default() }
 }
 
 pub(crate) async fn put(
@@ -172,7 +173,7 @@ pub(crate) async fn put(
     name: &str,
     value: &[u8],
 ) -> Result<PutResponse, RequestError> {
-    put_with(node, name, value, None, QuorumOptions::default()).await
+    put_with(node, name, value, None, QuorumSettings::default()).await
 }
 
 pub(crate) async fn put_with(
@@ -180,7 +181,7 @@ pub(crate) async fn put_with(
     name: &str,
     value: &[u8],
     context: Option<SealedContext>,
-    quorum: QuorumOptions,
+    quorum: QuorumSettings,
 ) -> Result<PutResponse, RequestError> {
     let (bytes, metadata) = (Bytes::copy_from_slice(value), Metadata::default());
     let value = Content::Value(Value { bytes, metadata });
@@ -199,7 +200,7 @@ pub(crate) async fn put_with(
 
 pub(crate) async fn get(node: &NodeHandle, name: &str) -> Result<GetResponse, RequestError> {
     let operation =
-        Operation::Get { key: key(name), quorum: QuorumOptions::default(), with_context: true };
+        Operation::Get { key: key(name), quorum: QuorumSettings::default(), with_context: true };
     match node.request(operation, TIMEOUT).await? {
         Response::Get(reply) => Ok(*reply),
         other => panic!("a get was answered with {other:?}"),

@@ -96,7 +96,8 @@ fn siblings(state: &ObjectState, now: WallTime) -> Vec<Reply> {
     }
 }
 
-/// `STATOR.PUT bucket key context|"" value [W n] [PW n] [DW n] [NODE_CONFIRMS n] [QUORUM
+/// `STATOR.PUT bucket key context|"" value [W n] [PW n] [DW n] [NODE_CONFIRMS n] [REGION_CONFIRMS n]
+/// [QUORUM
 /// sloppy|strict] [TIMEOUT ms] [TTL seconds]`: returns the context that covers the new version.
 async fn put(call: Call<'_>) -> CommandResult {
     let options = Options::parse(call.args_from(5), PUT_OPTIONS)?;

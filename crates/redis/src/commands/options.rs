@@ -4,21 +4,21 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
+use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
 use stator_core::time::Deadline;
 
 use crate::{Failure, parse_integer};
 
 pub(super) const GET_OPTIONS: &[&str] = &["R", "PR", "QUORUM", "TIMEOUT"];
 pub(super) const PUT_OPTIONS: &[&str] =
-    &["W", "PW", "DW", "NODE_CONFIRMS", "QUORUM", "TIMEOUT", "TTL"];
+    &["W", "PW", "DW", "NODE_CONFIRMS", "REGION_CONFIRMS", "QUORUM", "TIMEOUT", "TTL"];
 /// Includes the read options, since a delete without a context reads first.
 pub(super) const DELETE_OPTIONS: &[&str] =
-    &["R", "PR", "W", "PW", "DW", "NODE_CONFIRMS", "QUORUM", "TIMEOUT"];
+    &["R", "PR", "W", "PW", "DW", "NODE_CONFIRMS", "REGION_CONFIRMS", "QUORUM", "TIMEOUT"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Options {
-    pub(super) quorum: QuorumOptions,
+    pub(super) quorum: QuorumSettings,
     /// `None` selects the node's default.
     pub(super) timeout: Option<Duration>,
     pub(super) ttl: Option<Duration>,
@@ -27,7 +27,7 @@ pub(super) struct Options {
 impl Options {
     /// Parses name-value pairs. Each name must be in `allowed`, and may appear only once.
     pub(super) fn parse(args: &[Bytes], allowed: &[&'static str]) -> Result<Self, Failure> {
-        let mut options = Self { quorum: QuorumOptions::default(), timeout: None, ttl: None };
+        let mut options = Self { quorum: QuorumSettings::default(), timeout: None, ttl: None };
         let mut seen: Vec<&str> = Vec::new();
         for pair in args.chunks(2) {
             let arg = String::from_utf8_lossy(&pair[0]).to_ascii_uppercase();
@@ -56,6 +56,7 @@ impl Options {
             "PW" => quorum.pw = Some(parse_level(name, value)?),
             "DW" => quorum.dw = Some(parse_level(name, value)?),
             "NODE_CONFIRMS" => quorum.node_confirms = Some(parse_level(name, value)?),
+            "REGION_CONFIRMS" => quorum.region_confirms = Some(parse_level(name, value)?),
             "QUORUM" => quorum.mode = Some(parse_mode(value)?),
             "TIMEOUT" => {
                 let max = Deadline::MAX_TIMEOUT.as_millis() as u64;

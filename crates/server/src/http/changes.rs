@@ -132,7 +132,7 @@ impl ChangeStream {
         })?;
         let view = api.backend.view();
         let not_member = || Problem::from_request(RequestError::NotMember, Intent::Read);
-        let ring = view.ring_as_member().ok_or_else(not_member)?;
+        let ring = view.ring_for_feed().ok_or_else(not_member)?;
         let (cluster, watched) = (ring.cluster, FeedSpec { bucket, prefix, may_resume: true });
         // A reconnecting browser reuses the original URL and adds this header, so it takes precedence over
         // `since`.
@@ -312,7 +312,7 @@ fn parse_position(text: &str, cluster: ClusterId, watched: &FeedSpec) -> Result<
 
 fn to_problem(error: FeedError) -> Problem {
     match error {
-        FeedError::Expired | FeedError::Dropped => {
+        FeedError::Expired | FeedError::Dropped | FeedError::OtherRegion => {
             Problem::new(kind::POSITION_EXPIRED, error.to_string())
         }
         FeedError::Unreadable(error @ (RequestError::Denied(_) | RequestError::NotMember)) => {

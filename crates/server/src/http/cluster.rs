@@ -35,8 +35,9 @@ pub(super) async fn status(api: SharedApi, request: Request) -> HandlerResult {
     let params =
         QueryParams::parse(Target::from_request(&request).query, &["timeout", "availability"])?;
     let cluster = cluster_status(&api, params.timeout(ADMIN_TIMEOUT)?, Intent::Read).await?;
-    let local = status::LocalStatus::new(&api.backend.view(), &api.backend.inspect().await.total);
-    let mut document = status::Document::new(&cluster, &local);
+    let view = api.backend.view();
+    let local = status::LocalStatus::new(&view, &api.backend.inspect().await.total);
+    let mut document = status::Document::new(&cluster, &local, &view);
     if params.flag("availability")? {
         document.availability = availability::survey(&api, &cluster).await;
     }

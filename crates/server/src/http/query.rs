@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use stator_client::human;
-use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
+use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
 use stator_core::time::Deadline;
 
 use crate::http::path::{self, CONFIRM, KEY, PREFIX};
@@ -13,7 +13,7 @@ use crate::http::problem::{Kind, Problem, kind};
 
 /// Parameters of requests for one object, including its key.
 pub(super) const KEYED_PARAMS: &[&str] =
-    &["r", "pr", "w", "pw", "dw", "node_confirms", "quorum", "timeout", KEY];
+    &["r", "pr", "w", "pw", "dw", "node_confirms", "region_confirms", "quorum", "timeout", KEY];
 
 /// Parameters of a `GET` of one object.
 pub(super) const GET_PARAMS: &[&str] = &[
@@ -24,6 +24,7 @@ pub(super) const GET_PARAMS: &[&str] = &[
     "pw",
     "dw",
     "node_confirms",
+    "region_confirms",
     "quorum",
     "timeout",
     "member",
@@ -36,15 +37,27 @@ pub(super) const GET_PARAMS: &[&str] = &[
 ];
 
 /// Parameters of a `POST` to one object.
-pub(super) const POST_PARAMS: &[&str] =
-    &["add", "renew", "r", "pr", "w", "pw", "dw", "node_confirms", "quorum", "timeout", KEY];
+pub(super) const POST_PARAMS: &[&str] = &[
+    "add",
+    "renew",
+    "r",
+    "pr",
+    "w",
+    "pw",
+    "dw",
+    "node_confirms",
+    "region_confirms",
+    "quorum",
+    "timeout",
+    KEY,
+];
 
 /// Parameters of requests that need only an object's name.
 pub(super) const NAME_PARAMS: &[&str] = &[KEY];
 
 /// Parameters for reading and writing objects.
 pub(super) const OBJECT_PARAMS: &[&str] =
-    &["r", "pr", "w", "pw", "dw", "node_confirms", "quorum", "timeout"];
+    &["r", "pr", "w", "pw", "dw", "node_confirms", "region_confirms", "quorum", "timeout"];
 
 /// The default time limit of administrative requests.
 pub(super) const ADMIN_TIMEOUT: Duration = Deadline::MAX_TIMEOUT;
@@ -58,7 +71,7 @@ pub(super) struct QueryParams {
 /// Parameters common to all data requests.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct DbOptions {
-    pub(super) quorum: QuorumOptions,
+    pub(super) quorum: QuorumSettings,
     /// The timeout for the whole request. If unset, each step gets the node's default.
     pub(super) timeout: Option<Duration>,
 }
@@ -153,16 +166,31 @@ impl QueryParams {
         Ok(DbOptions { quorum, timeout })
     }
 
-    pub(super) fn quorum(&self) -> Result<QuorumOptions, Problem> {
-        Ok(QuorumOptions {
+    pub(super) fn quorum(&self) -> Result<QuorumSettings, Problem> {
+        Ok(QuorumSettings {
             r: self.level("r")?,
             pr: self.level("pr")?,
             w: self.level("w")?,
             pw: self.level("pw")?,
             dw: self.level("dw")?,
             node_confirms: self.level("node_confirms")?,
+            region_confirms: self.level("region_confirms")?,
             mode: self.mode()?,
         })
+    }
+
+    /// Whether `region=all` asks for the nodes of all regions.
+    pub(super) fn all_regions(&self) -> Result<bool, Problem> {
+        match self.get("region") {
+            None => Ok(false),
+            Some("all") => Ok(true),
+            Some(other) => {
+                let detail = format!(
+                    "region={other}: write region=all, or leave it out for this node's region"
+                );
+                Err(Problem::new(kind::QUERY_INVALID, detail))
+            }
+        }
     }
 
     fn level(&self, name: &'static str) -> Result<Option<Level>, Problem> {

@@ -122,13 +122,13 @@ pub(super) async fn report(api: &ApiState) -> Arc<StalenessDocument> {
 /// Returns the default number of replicas, capped at the number of nodes.
 fn default_n(api: &ApiState) -> u8 {
     let view = api.backend.view();
-    let Some(ring) = &view.ring else { return 1 };
+    let Some(ring) = view.local_ring() else { return 1 };
     u8::try_from(ring.members.len()).map_or(ring.replicas, |members| members.min(ring.replicas))
 }
 
 async fn document(api: &ApiState, query: EstimateQuery) -> StalenessDocument {
     let (view, write_delays) = (api.backend.view(), api.backend.inspect().await.total.writes);
-    let members = view.ring.as_ref().map_or(1, |ring| ring.members.len());
+    let members = view.local_ring().map_or(1, |ring| ring.members.len());
     let own_sync = percentiles(&write_delays.own_syncs);
     let replicas = write_delays.replicas.iter().filter_map(|(&node, delays)| {
         let (trip, sync) = (percentiles(&delays.round_trips)?, percentiles(&delays.syncs)?);

@@ -10,7 +10,7 @@ use stator_core::object::{Content, Key, Metadata, NameError, ObjectKey, Sibling}
 use stator_core::protocol::request::{
     GetResponse, NewValue, PutRequest, PutResponse, RequestError,
 };
-use stator_core::quorum::QuorumOptions;
+use stator_core::quorum::QuorumSettings;
 use stator_core::ring::RingVersion;
 use stator_core::time::WallTime;
 use stator_core::types::TypeError;
@@ -144,7 +144,7 @@ impl CallContext {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    fn db(&self, quorum: QuorumOptions) -> Db<'_> {
+    fn db(&self, quorum: QuorumSettings) -> Db<'_> {
         let (timeout, max_bytes) = (self.remaining(), self.api.config.max_object_bytes);
         Db::new(&self.local, timeout, max_bytes)
             .with_budget(&self.budget)
@@ -155,7 +155,7 @@ impl CallContext {
     async fn get(
         &self,
         key: &ObjectKey,
-        quorum: QuorumOptions,
+        quorum: QuorumSettings,
         seen: Option<SealedContext>,
     ) -> Result<GetResponse, CallError> {
         let includes = |reply: &GetResponse| {

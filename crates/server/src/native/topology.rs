@@ -1,4 +1,4 @@
-//! Builds the ring snapshot that is sent to clients.
+//! Builds the ring snapshot that is sent to clients. It has only this node's region (rule 32).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,6 +11,7 @@ use stator_core::ring::view::View;
 use stator_wire::client::{CallError, CallResponse, NodeAddresses, RingSnapshot};
 
 use super::call::CallContext;
+use crate::regions::local_members;
 
 /// The maximum number of buckets whose custom replica count is sent to clients. For other buckets, a client
 /// assumes the ring's default. At worst it contacts a non-replica, which forwards the request.
@@ -32,9 +33,7 @@ fn build(status: &ClusterStatus, view: &View) -> RingSnapshot {
     let serves_requests = |member: &&MemberStatus| {
         matches!(member.state, MemberState::Up | MemberState::Down | MemberState::Leaving)
     };
-    let nodes: BTreeMap<_, _> = status
-        .members
-        .iter()
+    let nodes: BTreeMap<_, _> = local_members(view, &status.members)
         .filter(serves_requests)
         .map(|member| {
             let (native, http) = (member.addresses.peer.clone(), member.addresses.http.clone());
@@ -47,10 +46,16 @@ fn build(status: &ClusterStatus, view: &View) -> RingSnapshot {
         .keys()
         .map(|name| (name, view.bucket(name).fixed.n))
         .filter(|(_, n)| *n != default_n);
+    let ring = status.ring.as_deref().filter(|ring| ring.is_complete_in(view.region));
     RingSnapshot {
-        ring: status.ring.as_deref().cloned(),
+        ring: ring.and_then(|ring| ring.region(view.region)).cloned(),
         nodes,
-        suspected: view.suspected.keys().copied().collect(),
+        suspected: view
+            .suspected
+            .keys()
+            .copied()
+            .filter(|&node| !view.is_in_other_region(node))
+            .collect(),
         replicas: replicas.take(MAX_BUCKET_OVERRIDES).map(|(name, n)| (name.clone(), n)).collect(),
     }
 }

@@ -97,7 +97,7 @@ impl Suspects {
     }
 
     fn has_all_peers(&self, view: &View) -> bool {
-        let members = view.ring.iter().flat_map(|ring| ring.members.keys());
+        let members = view.local_ring().into_iter().flat_map(|ring| ring.members.keys());
         let mut peers = members.filter(|node| **node != view.me).peekable();
         peers.peek().is_some() && peers.all(|peer| self.0.contains_key(peer))
     }
@@ -110,7 +110,11 @@ fn usable_members(api: &ApiState, suspects: &mut Suspects) -> BTreeSet<NodeId> {
     suspects.update(&silent.chain((*view.suspected).clone()).collect());
     let is_usable =
         |&node: &NodeId| if node == view.me { can_be_master(api) } else { !suspects.is_gone(node) };
-    view.ring.iter().flat_map(|ring| ring.members.keys().copied()).filter(is_usable).collect()
+    view.local_ring()
+        .into_iter()
+        .flat_map(|ring| ring.members.keys().copied())
+        .filter(is_usable)
+        .collect()
 }
 
 /// Watches the cluster until the API is dropped.

@@ -146,7 +146,7 @@ impl Database {
     async fn follow(&self, mut since: FeedStart, stage: &watch::Sender<Stage>) {
         let watched =
             FeedSpec { bucket: self.bucket.clone(), prefix: Bytes::new(), may_resume: false };
-        while let Some(ring) = self.backend.view().ring.clone() {
+        while let Some(ring) = self.backend.view().local_ring().cloned() {
             let backend = Arc::clone(&self.backend);
             let mut feed = Feed::new(backend, watched.clone(), since.clone(), &ring, self.timeout);
             let error = loop {

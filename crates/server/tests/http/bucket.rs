@@ -9,7 +9,7 @@ use stator_core::bucket::{
 };
 use stator_core::membership::admin::{AdminError, AdminRequest, AdminResponse};
 use stator_core::object::ConflictRule;
-use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
+use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
 use stator_core::time::Stamp;
 
 use crate::client::Api;
@@ -18,7 +18,7 @@ use crate::fake::{Fake, ME, key};
 const FIXED: FixedProperties = FixedProperties { n: 3, conflicts: ConflictRule::Siblings };
 
 fn current() -> BucketProperties {
-    let quorum = QuorumOptions { r: Some(Level::All), ..QuorumOptions::default() };
+    let quorum = QuorumSettings { r: Some(Level::All), ..QuorumSettings::default() };
     let ttl = Some(Duration::from_mins(1));
     BucketProperties { fixed: FIXED, mutable: MutableProperties { quorum, ttl, max_siblings: 50 } }
 }
@@ -90,7 +90,7 @@ async fn put_changes_only_given_properties() {
     let response = api.put("/v1/buckets/carts", body.to_string().as_bytes()).await;
     assert_eq!(response.status, 200);
     assert_eq!((&response.json()["w"], &response.json()["ttl"]), (&json!(3), &json!(null)));
-    let quorum = QuorumOptions {
+    let quorum = QuorumSettings {
         w: Some(Level::Count(3)),
         mode: Some(QuorumMode::Strict),
         ..current().mutable.quorum

@@ -35,6 +35,7 @@ fn node(id: NodeId, name: &str, state: MemberState) -> MemberStatus {
         share: 1.0,
         ring: RingVersion(1),
         silent_for: Some(Duration::from_millis(12)),
+        region: "default".to_owned(),
     }
 }
 
@@ -51,8 +52,12 @@ fn plan() -> Plan {
     next.version = RingVersion(2);
     next.members.insert(NEW, member("n2"));
     next.table = vec![vec![ME, NEW]; 4];
-    let join =
-        StagedChange::Join { name: "n2".to_owned(), zone: "z".to_owned(), weight: Weight::DEFAULT };
+    let join = StagedChange::Join {
+        name: "n2".to_owned(),
+        zone: "z".to_owned(),
+        weight: Weight::DEFAULT,
+        region: None,
+    };
     Plan {
         ring: next,
         changes: vec![Change { node: NEW, change: join }],
@@ -144,7 +149,8 @@ async fn changes_are_staged_for_nodes_by_name_or_id() {
         { "kind": "zone", "node": "n1", "zone": "east" },
         { "kind": "join", "node": "n2", "weight": 250 },
     ] }));
-    let join = StagedChange::Join { name: "n2".to_owned(), zone: "z".to_owned(), weight };
+    let join =
+        StagedChange::Join { name: "n2".to_owned(), zone: "z".to_owned(), weight, region: None };
     let expected = [
         (ME, StagedChange::Weight(weight)),
         (ME, StagedChange::Zone("east".to_owned())),

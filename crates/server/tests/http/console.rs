@@ -35,6 +35,7 @@ fn members() -> Vec<MemberStatus> {
         share: 1.0,
         ring: RingVersion(1),
         silent_for: None,
+        region: "default".to_owned(),
     }]
 }
 

@@ -22,7 +22,7 @@ use stator_core::protocol::request::{
 use stator_core::protocol::status::{NodeStatus, OwnCopy};
 use stator_core::protocol::stored::PartialUsage;
 use stator_core::ring::view::View;
-use stator_core::ring::{Member, Ring, Weight};
+use stator_core::ring::{Member, RegionId, Ring, Weight};
 use stator_core::time::{Stamp, WallTime};
 use stator_core::token::PartitionCount;
 use stator_core::version::Dot;
@@ -239,7 +239,12 @@ fn view() -> View {
 }
 
 pub(crate) fn member(name: &str) -> Member {
-    Member { name: name.to_owned(), zone: "z".to_owned(), weight: Weight::DEFAULT }
+    Member {
+        name: name.to_owned(),
+        zone: "z".to_owned(),
+        weight: Weight::DEFAULT,
+        region: RegionId::FIRST,
+    }
 }
 
 pub(crate) fn ring() -> Ring {
@@ -255,8 +260,14 @@ pub(crate) fn sealed() -> SealedContext {
 pub(crate) const SEALED: &str = "__5jb250ZXh0";
 
 pub(crate) fn default_response(operation: &Operation) -> Response {
-    let counts =
-        ReplicaCounts { primaries: 2, fallbacks: 1, durable: 3, configured: 3, existing: 3 };
+    let counts = ReplicaCounts {
+        primaries: 2,
+        fallbacks: 1,
+        durable: 3,
+        configured: 3,
+        existing: 3,
+        regions: 0,
+    };
     match operation {
         Operation::Get { .. } => Response::Get(Box::new(GetResponse {
             state: ObjectState::default(),

@@ -165,6 +165,7 @@ async fn cluster_status_counts_only_local_hints() {
         share: 0.5,
         ring: RingVersion(1),
         silent_for: None,
+        region: "default".to_owned(),
     };
     let members = vec![member_status(ME, "n1"), member_status(SECOND, "n2")];
     let fake = Fake::with_admin_handler(move |_| Ok(status(members.clone())));

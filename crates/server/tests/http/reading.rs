@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use stator_core::object::{Content, Metadata, Value};
 use stator_core::protocol::request::{Operation, ReplicaCounts, RequestError, Response};
-use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
+use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
 use stator_node::Readiness;
 
 use crate::client::{Api, RawResponse, find};
@@ -40,7 +40,7 @@ async fn single_value_is_returned_verbatim() {
     else {
         panic!("{operations:?}")
     };
-    assert_eq!((requested_key, *quorum), (&key("carts", b"alice"), QuorumOptions::default()));
+    assert_eq!((requested_key, *quorum), (&key("carts", b"alice"), QuorumSettings::default()));
     assert_eq!(fake.timeouts(), [std::time::Duration::from_secs(2)]);
 }
 

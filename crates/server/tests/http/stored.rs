@@ -36,6 +36,7 @@ fn member(name: &str, id: u64, state: MemberState) -> MemberStatus {
         share: 0.5,
         ring: RingVersion(1),
         silent_for: None,
+        region: "default".to_owned(),
     }
 }
 
@@ -160,7 +161,7 @@ async fn usage_is_estimated_on_timeout() {
         partition,
         after: None,
         limit: 256,
-        quorum: stator_core::quorum::QuorumOptions::default(),
+        quorum: stator_core::quorum::QuorumSettings::default(),
         members: None,
     };
     let keys_read = page(&entries, &request(first)).entries.len() as u64;

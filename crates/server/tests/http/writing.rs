@@ -7,7 +7,7 @@ use bytes::Bytes;
 use stator_core::bucket::{BucketFact, FixedProperties, LastChanges, MutableProperties};
 use stator_core::object::{ConflictRule, Content, Metadata, Value};
 use stator_core::protocol::request::{NewValue, Operation, PutRequest, RequestError};
-use stator_core::quorum::{Level, QuorumOptions};
+use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::time::{Stamp, WallTime};
 
 use crate::client::Api;
@@ -47,12 +47,12 @@ async fn put_stores_bytes_and_metadata() {
 
     let request = only_put(&fake);
     assert_eq!((request.key, request.context), (key("carts", b"alice"), Some(sealed())));
-    let quorum = QuorumOptions {
+    let quorum = QuorumSettings {
         w: Some(Level::Count(3)),
         dw: Some(Level::One),
         pw: Some(Level::Count(2)),
         node_confirms: Some(Level::Quorum),
-        ..QuorumOptions::default()
+        ..QuorumSettings::default()
     };
     assert_eq!(request.quorum, quorum);
     let value = stored_value(&fake);

@@ -1,4 +1,4 @@
-//! With strict quorums and R + dw > N, a read reflects every write acknowledged before the read began: it
+//! With strict quorums and R + dw > N, a read reflects every write acknowledged in its region before it began: it
 //! returns either that write or one that had seen it. In a last-write-wins bucket, it returns nothing that is
 //! older than that write or superseded by it. If `replicas` changes, N is the highest value in use during the
 //! write or the read.
@@ -9,6 +9,7 @@ use stator_core::time::Instant;
 
 use super::{collected_stamps, format_writes};
 use crate::history::{BitSet, Call, CallOutcome, History, KeyHistory, Origin, ReadResult};
+use crate::network::Site;
 
 pub(super) fn check(history: &History, key: &KeyHistory) -> Vec<String> {
     let acked_writes = strict_acked_writes(history, key);
@@ -27,6 +28,7 @@ struct AckedWrite {
     index: usize,
     dw: u8,
     replicas: u8,
+    site: Site,
 }
 
 fn strict_acked_writes(history: &History, key: &KeyHistory) -> Vec<AckedWrite> {
@@ -41,6 +43,7 @@ fn strict_acked_writes(history: &History, key: &KeyHistory) -> Vec<AckedWrite> {
                 index,
                 dw: write.quorum.dw,
                 replicas: replicas_during(key, call),
+                site: call.site,
             });
         }
     }
@@ -60,9 +63,9 @@ fn check_read(
 ) -> Option<String> {
     let (ended_at, replicas) = (call.ended_at, replicas_during(key, call));
     let earlier_count = acked_writes.partition_point(|acked| acked.acked_at < read.started_at);
-    let required = acked_writes[..earlier_count]
-        .iter()
-        .filter(|acked| read.r + acked.dw > replicas.max(acked.replicas));
+    let required = acked_writes[..earlier_count].iter().filter(|acked| {
+        acked.site == call.site && read.r + acked.dw > replicas.max(acked.replicas)
+    });
     let missed = match key.rule {
         ConflictRule::Siblings => {
             let required: BitSet = required.map(|acked| acked.index).collect();

@@ -37,7 +37,7 @@ impl Script {
     }
 
     fn call_start(&mut self) -> CallStart {
-        CallStart { key: 0, client: 0, node: 0, at: self.now() }
+        CallStart { key: 0, client: 0, node: 0, at: self.now(), site: 0 }
     }
 
     /// Records a strict write with dw=2 by a client that has read the writes in `seen`.
@@ -48,7 +48,7 @@ impl Script {
 
     fn write_as(&mut self, kind: WriteKind, seen: &Seen, outcome: CallOutcome) -> usize {
         let start = self.call_start();
-        let needs = RequiredAcks { w: 2, dw: 2, pw: 0, mode: QuorumMode::Strict };
+        let needs = RequiredAcks { w: 2, dw: 2, pw: 0, mode: QuorumMode::Strict, regions: 1 };
         let call = self.history.start_write(start, kind, needs, seen);
         if !matches!(outcome, CallOutcome::Refused(_)) {
             self.mint(call);

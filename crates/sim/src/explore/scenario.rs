@@ -1,7 +1,7 @@
 //! The small worlds to explore: the clients' calls and the possible faults.
 
 use clap::ValueEnum;
-use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
+use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
 
 /// The size of the worlds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -63,7 +63,7 @@ pub struct Scenario {
     /// One script per client. Each client makes its calls sequentially, and the clients run concurrently.
     pub scripts: Vec<Vec<Step>>,
     /// The quorum of every call.
-    pub quorum: QuorumOptions,
+    pub quorum: QuorumSettings,
     /// The faults that may happen.
     pub budget: FaultBudget,
     pub disks: DiskModel,
@@ -73,12 +73,12 @@ const CRASH: FaultBudget = FaultBudget { crashes: 1, losses: 0, early_timers: 0 
 const LOSS: FaultBudget = FaultBudget { crashes: 0, losses: 1, early_timers: 0 };
 
 /// Strict quorums with `r` + `dw` > 3, so that the checkers know what each read must see.
-fn strict(r: u8, w: u8) -> QuorumOptions {
-    QuorumOptions {
+fn strict(r: u8, w: u8) -> QuorumSettings {
+    QuorumSettings {
         r: Some(Level::Count(r)),
         w: Some(Level::Count(w)),
         mode: Some(QuorumMode::Strict),
-        ..QuorumOptions::default()
+        ..QuorumSettings::default()
     }
 }
 
@@ -113,7 +113,7 @@ fn wide() -> Vec<Scenario> {
     use Step::{BlindPut, Delete, Get, Overwrite};
     let crash_and_loss = FaultBudget { crashes: 1, losses: 1, early_timers: 0 };
     let with_timeout = FaultBudget { early_timers: 1, ..crash_and_loss };
-    let early_ack = QuorumOptions { dw: Some(Level::One), ..strict(2, 2) };
+    let early_ack = QuorumSettings { dw: Some(Level::One), ..strict(2, 2) };
     let rows = [
         (
             "three puts at three nodes and a delete",

@@ -168,7 +168,7 @@ impl Cluster {
     /// checkers only compare times.
     pub(super) fn call_start(&self, client: usize, node: usize) -> CallStart {
         let at = Instant::from_micros(2 * (self.history.calls.len() as u64 + 1));
-        CallStart { key: KEY, client, node, at }
+        CallStart { key: KEY, client, node, site: 0, at }
     }
 
     fn end_time(&self) -> Instant {
@@ -200,8 +200,13 @@ impl Cluster {
         };
         let write =
             properties.write_quorum(replicas, requested_quorum).expect("scripts use valid quorums");
-        let quorum =
-            RequiredAcks { w: write.w(), dw: write.dw(), pw: write.pw(), mode: write.mode() };
+        let quorum = RequiredAcks {
+            w: write.w(),
+            dw: write.dw(),
+            pw: write.pw(),
+            regions: 1,
+            mode: write.mode(),
+        };
         self.history_mut().start_write(start, kind, quorum, seen);
     }
 

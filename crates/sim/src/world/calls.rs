@@ -8,14 +8,15 @@ use stator_core::protocol::request::{
     ClientRequest, ClientRequestId, ClientResult, Operation, Precedence, PutRequest, RequestError,
     Response,
 };
-use stator_core::quorum::{Level, QuorumOptions};
+use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::time::Deadline;
 
 use super::{Life, World};
 use crate::client::{Action, PlannedCall, SavedContext, read_all_quorum};
 use crate::event::{Event, Process};
 use crate::history::{
-    CallKind, CallOutcome, CallStart, ReadResult, RequiredAcks, Seen, WriteKind, read_versions,
+    Call, CallKind, CallOutcome, CallStart, ReadResult, RequiredAcks, Seen, WriteKind,
+    read_versions,
 };
 use crate::inspect::{covers_write, durable_hint, durable_object, is_collected};
 use crate::node::{Node, StopState};
@@ -54,7 +55,13 @@ impl World {
     }
 
     fn start_call(&mut self, client: usize, plan: PlannedCall) -> CallId {
-        let start = CallStart { key: plan.key, client, node: plan.node, at: self.now };
+        let start = CallStart {
+            key: plan.key,
+            client,
+            node: plan.node,
+            site: self.layout.sites[plan.node],
+            at: self.now,
+        };
         let (call, operation) = self.operation(start, plan.action, plan.quorum);
         self.record_replicas(call);
         let delay = self.rng.duration(Duration::from_micros(50), Duration::from_millis(1));
@@ -67,7 +74,8 @@ impl World {
     }
 
     fn record_replicas(&mut self, call: CallId) {
-        for count in self.replica_counts(self.history.call(call).key).collect::<Vec<_>>() {
+        let &Call { key, site, .. } = self.history.call(call);
+        for count in self.replica_counts(site, key).collect::<Vec<_>>() {
             self.history.record_replicas(call, count);
         }
     }
@@ -76,11 +84,15 @@ impl World {
         &mut self,
         start: CallStart,
         action: Action,
-        quorum: QuorumOptions,
+        quorum: QuorumSettings,
     ) -> (CallId, Operation) {
         let key = self.layout.keys[start.key].clone();
         let properties = self.layout.properties(start.key);
-        let replicas = self.layout.replicas(start.key);
+        let replicas = self
+            .replica_counts(start.site, start.key)
+            .next()
+            .unwrap_or(0)
+            .max(self.layout.replicas(start.key));
         if let Action::Get = action {
             let read =
                 properties.read_quorum(replicas, &quorum).expect("clients use valid quorums");
@@ -91,8 +103,15 @@ impl World {
             return (call, Operation::Get { key, quorum, with_context: true });
         }
         let write = properties.write_quorum(replicas, &quorum).expect("clients use valid quorums");
-        let required_acks =
-            RequiredAcks { w: write.w(), dw: write.dw(), pw: write.pw(), mode: write.mode() };
+        let regions =
+            if let Some(Level::Count(regions)) = quorum.region_confirms { regions } else { 1 };
+        let required_acks = RequiredAcks {
+            w: write.w(),
+            dw: write.dw(),
+            pw: write.pw(),
+            regions,
+            mode: write.mode(),
+        };
         let (kind, saved) = match action {
             Action::Put { len, saved } => (WriteKind::Value(len), saved),
             Action::Delete(saved) => (WriteKind::Tombstone, Some(saved)),
@@ -152,6 +171,7 @@ impl World {
         let replicas = self.history.call(call).min_replicas;
         if let Ok(Response::Put(response)) = &reply {
             self.count_disks(call);
+            self.check_region_confirms(call, response);
             if let Some((key, index)) = self.history.write_of(call) {
                 let write = &mut self.history.keys[key].writes[index];
                 write.replicas_at_ack = replicas;
@@ -200,7 +220,9 @@ impl World {
     fn count_disks(&mut self, call: CallId) {
         let Some((key, index)) = self.history.write_of(call) else { return };
         let Some(mint) = self.history.keys[key].writes[index].mints.first() else { return };
-        let (minted_at, owners) = (mint.at, self.owners(key));
+        let (minted_at, mut owners, site) =
+            (mint.at, self.owners(key), self.history.call(call).site);
+        owners.retain(|&owner| self.layout.site_of(owner) == site);
         let history = &self.history.keys[key];
         let is_collected = is_collected(history, index);
         let covers = |state| covers_write(history, index, &state);
@@ -260,7 +282,7 @@ impl World {
         call: CallId,
         state: &stator_core::object::ObjectState,
     ) -> Option<Seen> {
-        let &crate::history::Call { key, started_at, kind, .. } = self.history.call(call);
+        let &Call { key, started_at, kind, .. } = self.history.call(call);
         let CallKind::Get { r, mode, .. } = kind else { return None };
         let versions = read_versions(&self.history, key, state);
         let vector_len = state.vector().len();

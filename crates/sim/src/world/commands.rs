@@ -213,7 +213,11 @@ impl World {
         self.stats.commands += 1;
         let preferred = self.commands.rng.index(self.nodes.len());
         self.spawn(
-            self.node_for_task(preferred),
+            if client < SOLO_CLIENTS {
+                self.local_node_for_task(client, preferred)
+            } else {
+                self.node_for_task(preferred)
+            },
             |node| invocation.run(node, database, key),
             move |world, outcome| {
                 let completion = match outcome {

@@ -116,7 +116,7 @@ impl World {
         if !node.is_up() || node.stop != StopState::Running {
             return;
         }
-        let Some(ring) = node.view(&self.layout).ring_as_member().cloned() else { return };
+        let Some(ring) = node.view(&self.layout).ring_for_feed().cloned() else { return };
         let since = consumer.saved_position.as_ref().map_or(FeedStart::Beginning, |saved| {
             let position = Position::decode(saved, ring.cluster, &consumer.watched);
             FeedStart::Position(position.expect("a reader has encoded it"))
@@ -145,7 +145,7 @@ impl World {
         let Some(mut connection) = consumer.connection.take() else { return };
         let node = &self.nodes[connection.process.node];
         let view = node.view(&self.layout);
-        let Some(ring) = view.ring_as_member() else { return };
+        let Some(ring) = view.ring_for_feed() else { return };
         let now = node.now(self.now).instant;
         let requests = match connection
             .reader
@@ -153,7 +153,7 @@ impl World {
             .and_then(|()| connection.reader.step(now, ring))
         {
             Ok(requests) => requests,
-            Err(FeedError::Expired) => {
+            Err(FeedError::Expired | FeedError::OtherRegion) => {
                 (consumer.copy, consumer.saved_position) = (BTreeMap::new(), None);
                 return self.stats.positions_expired += 1;
             }

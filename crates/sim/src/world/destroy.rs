@@ -29,19 +29,21 @@ impl World {
         if !self.victims.is_empty() {
             return self.victims.contains(&node);
         }
-        // A cluster that has shrunk to one node has one copy of everything.
-        let has_one_copy =
-            self.rings_in_use().any(|ring| ring.table.iter().any(|owners| owners.len() == 1));
+        // A region that has shrunk to one node acknowledges writes with one copy.
+        let has_one_copy = self
+            .rings_in_use()
+            .flat_map(|ring| ring.region_rings())
+            .any(|ring| ring.table.iter().any(|owners| owners.len() == 1));
         if has_one_copy && (self.strong.is_enabled() || self.has_typed_objects()) {
             return false;
         }
-        if self.data_loss_node.is_some_and(|victim| victim != node)
+        if self.data_loss_node.is_some_and(|victim| victim != node || self.lost_site.is_some())
             && self.pending_repairs().is_empty()
             && self.divergent_keys().is_empty()
         {
-            self.data_loss_node = None;
+            (self.data_loss_node, self.lost_site) = (None, None);
         }
-        self.data_loss_node.is_none_or(|victim| victim == node)
+        self.lost_site.is_none() && self.data_loss_node.is_none_or(|victim| victim == node)
     }
 
     /// Crashes a node and wipes its disk. Returns `false` if `may_destroy` forbids it.
@@ -288,10 +290,8 @@ impl World {
     pub(super) fn divergent_keys(&self) -> Vec<String> {
         let mut reasons = Vec::new();
         for (key, name) in self.layout.keys.iter().enumerate() {
-            let primaries = usize::from(self.layout.replicas(key));
-            let owners = self.owners(key);
-            let states: Vec<_> = owners[..primaries]
-                .iter()
+            let states: Vec<_> = (0..=self.layout.spare_site())
+                .flat_map(|site| self.layout.primaries_in(&self.layout.ring, site, key))
                 .map(|&owner| &self.nodes[self.layout.index_of(owner)].disk)
                 .map(|disk| durable_object(disk, name))
                 .collect();

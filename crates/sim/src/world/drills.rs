@@ -11,6 +11,7 @@ mod counters;
 mod expiry;
 mod large_store;
 mod last_copy;
+mod regions;
 mod upgrade;
 
 use std::cell::Cell;
@@ -77,6 +78,15 @@ fn run_drill_with(
     let world = |seed| {
         World::new(RunConfig { seed, minutes: 0, nodes, tuning, life, trace_mode: TraceMode::Hash })
     };
+    run_drill_in(world, release, partitions, script);
+}
+
+fn run_drill_in(
+    world: impl Fn(u64) -> World,
+    release: Release,
+    partitions: u32,
+    script: impl Fn(&mut Drill),
+) {
     let worlds = (0..1_000).map(|seed| (seed, world(seed)));
     let matching = worlds.filter(|(_, world)| world.layout.ring.partitions.get() == partitions);
     for (seed, mut world) in matching.take(SEEDS) {

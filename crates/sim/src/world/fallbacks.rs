@@ -37,7 +37,8 @@ impl World {
                 return false;
             };
             let partition = ring.partition_of(key.token());
-            let primaries = ring.primaries(partition, view.bucket(key.bucket()).fixed.n);
+            let primaries =
+                ring.primaries(view.region, partition, view.bucket(key.bucket()).fixed.n);
             let zone = ring.zone_of(*to);
             view.transition.as_ref().is_none_or(|change| change.level(partition).is_none())
                 && self.is_peer_healthy(process.node, self.layout.index_of(*owner))

@@ -18,8 +18,9 @@ impl World {
         else {
             return;
         };
-        let history = &self.history.keys[key];
-        let primaries = self.rings_in_use().flat_map(|ring| self.layout.primaries_in(ring, key));
+        let (history, site) = (&self.history.keys[key], self.history.call(call).site);
+        let primaries =
+            self.rings_in_use().flat_map(|ring| self.layout.primaries_in(ring, site, key));
         let disks = primaries.map(|&primary| &self.nodes[self.layout.index_of(primary)].disk);
         let states: Option<Vec<_>> =
             disks.map(|disk| durable_object(disk, &history.name)).collect();

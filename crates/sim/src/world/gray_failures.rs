@@ -53,7 +53,11 @@ impl World {
             self.link_faults_until.get(&(process.node.min(peer), process.node.max(peer)));
         if self.now.since(first_sent_at) >= MAX_DETECTION_TIME
             && reconnected_at.is_none_or(|at| at.after(FAULT_GRACE) < self.now)
-            && self.owners(key)[..usize::from(self.layout.replicas(key))].iter().any(is_healthy)
+            && self
+                .layout
+                .primaries_in(&self.layout.ring, self.layout.sites[process.node], key)
+                .iter()
+                .any(is_healthy)
         {
             let violation = format!("still forwards puts to n{}, whose disk hangs", peer + 1);
             self.report_violation(process.node, &violation);

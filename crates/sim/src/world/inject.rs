@@ -79,6 +79,9 @@ impl World {
             FaultKind::DamagedBlock => self.lose_partition(node),
             FaultKind::DiskFull => self.fill_disk(node),
             FaultKind::RingChange => self.change_ring(),
+            FaultKind::RegionCut => self.cut_region(),
+            FaultKind::RegionChange => self.change_regions(),
+            FaultKind::RegionLoss => self.lose_region(),
             _ => false,
         }
     }

@@ -13,7 +13,7 @@ use stator_core::token::Partition;
 
 use super::World;
 use crate::event::{Event, Process};
-use crate::network::Direction;
+use crate::network::{Direction, Site};
 
 impl World {
     /// Passes an input to a node's membership, if it has one.
@@ -116,6 +116,9 @@ impl World {
         if ring.version > self.layout.ring.version {
             self.stats.replicas_raised += u64::from(ring.replicas > self.layout.ring.replicas);
             self.stats.replicas_lowered += u64::from(ring.replicas < self.layout.ring.replicas);
+            let (before, after) = (self.layout.ring.regions.len(), ring.regions.len());
+            self.stats.regions_joined += u64::from(after > before);
+            self.stats.regions_removed += u64::from(after < before);
             self.stats.cancelled += u64::from(ring.cancellation.is_some());
             self.stats.rebalanced += u64::from(self.admin_log.rebalances(ring.version));
             self.layout.ring = Arc::clone(ring);
@@ -146,12 +149,18 @@ impl World {
     /// The lowest replica count of a key among the rings in use. While a cluster shrinks to one node and
     /// grows again, quorums require no more than this.
     pub(super) fn min_replicas(&self, key: usize) -> u8 {
-        self.replica_counts(key).min().unwrap_or(0)
+        self.rings_in_use()
+            .flat_map(|ring| self.layout.replica_counts(ring, key))
+            .min()
+            .unwrap_or(0)
     }
 
-    /// A key's replica count in each ring in use.
-    pub(super) fn replica_counts(&self, key: usize) -> impl Iterator<Item = u8> {
-        self.rings_in_use().map(move |ring| self.layout.primaries_in(ring, key).len() as u8)
+    /// A key's replica count at a site, in each ring in use that has the site.
+    pub(super) fn replica_counts(&self, site: Site, key: usize) -> impl Iterator<Item = u8> {
+        let counts = self
+            .rings_in_use()
+            .map(move |ring| self.layout.primaries_in(ring, site, key).len() as u8);
+        counts.filter(|&count| count > 0)
     }
 
     /// The owners of a partition in any ring in use, starting with those of the newest.

@@ -38,6 +38,10 @@ pub struct RunStats {
     pub replicas_lowered: u64,
     /// Rings for which a rebalance was staged.
     pub rebalanced: u64,
+    /// Rings that added a region.
+    pub regions_joined: u64,
+    /// Rings that removed a region.
+    pub regions_removed: u64,
     /// Rings that cancelled a change.
     pub cancelled: u64,
     /// Frames between zones that are far apart.
@@ -135,7 +139,7 @@ impl World {
         self.schedule_action(OperatorAction::Stage { node: WHOLE_RING, change });
     }
 
-    fn commit_soon(&mut self) {
+    pub(super) fn commit_soon(&mut self) {
         let delay = self.rng.duration(Duration::from_secs(1), Duration::from_secs(12));
         self.schedule(delay, Event::Operate(OperatorAction::Commit));
         if self.rng.roll(Chance::percent(25)) {
@@ -144,7 +148,7 @@ impl World {
         }
     }
 
-    fn schedule_action(&mut self, action: OperatorAction) -> bool {
+    pub(super) fn schedule_action(&mut self, action: OperatorAction) -> bool {
         let delay = self.rng.duration(Duration::ZERO, Duration::from_secs(4));
         self.schedule(delay, Event::Operate(action));
         true
@@ -157,10 +161,11 @@ impl World {
     }
 
     fn find_spare(&mut self) -> Option<usize> {
-        let ring = &self.layout.ring;
+        let (ring, sites) = (&self.layout.ring, self.live_sites());
         let is_unused = |index: &usize| {
             let id = self.layout.nodes[*index];
             self.nodes[*index].boot == 0
+                && sites.contains(&self.layout.sites[*index])
                 && !ring.members.contains_key(&id)
                 && !ring.removed.contains(&id)
         };
@@ -184,7 +189,8 @@ impl World {
 
     fn replace_member(&mut self, members: &[usize]) -> bool {
         let Some(spare) = self.find_spare() else { return false };
-        let old = self.layout.nodes[*self.rng.pick(members)];
+        let neighbors: Vec<usize> = self.neighbors(spare, members).collect();
+        let old = self.layout.nodes[*self.rng.pick(&neighbors)];
         self.nodes[spare].is_absent = false;
         self.start(spare);
         let change = StagedChange::ReplaceBy(self.layout.nodes[spare]);
@@ -194,13 +200,22 @@ impl World {
     /// Permanently destroys a random member and its data.
     fn kill_member(&mut self, members: &[usize]) -> bool {
         let victim = *self.rng.pick(members);
-        if members.len() <= MIN_MEMBERS || !self.may_destroy(victim) {
+        let min_members = if self.layout.has_regions { 2 } else { MIN_MEMBERS };
+        if self.neighbors(victim, members).count() <= min_members || !self.may_destroy(victim) {
             return false;
         }
         self.nodes[victim].is_absent = true;
         self.destroy_node(victim);
         let node = self.layout.nodes[victim];
         self.schedule_action(OperatorAction::Stage { node, change: StagedChange::RemoveDead })
+    }
+
+    /// Those of `members` that are in a node's region.
+    fn neighbors(&self, node: usize, members: &[usize]) -> impl Iterator<Item = usize> {
+        members
+            .iter()
+            .copied()
+            .filter(move |&member| self.layout.sites[member] == self.layout.sites[node])
     }
 
     fn stage_for_any(&mut self, members: &[usize], change: StagedChange) -> bool {
@@ -330,6 +345,11 @@ impl World {
         if self.in_final_reads || self.live_members().len() < ring.majority() {
             self.execute_action(OperatorAction::Recover);
         }
+        if self.has_incomplete_region() {
+            let change = StagedChange::Rebalance(self.layout.ring.version);
+            self.execute_action(OperatorAction::Stage { node: WHOLE_RING, change });
+            self.schedule_action(OperatorAction::Commit);
+        }
         for index in 0..self.nodes.len() {
             let id = self.layout.nodes[index];
             let is_member = self.rings_in_use().any(|ring| ring.members.contains_key(&id));
@@ -360,6 +380,8 @@ impl World {
                 reasons.push(format!("ring {version:?} is not settled at {name}: {progress}"));
             }
         }
+        reasons
+            .extend(self.has_incomplete_region().then(|| "a region lacks partitions".to_owned()));
         let ring = &self.layout.ring;
         for node in self.nodes.iter().filter(|node| node.is_absent && node.boot > 0) {
             if ring.members.contains_key(&self.layout.nodes[node.index]) {

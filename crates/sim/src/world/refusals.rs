@@ -33,8 +33,9 @@ impl World {
         let ring = &self.layout.ring;
         let partition = ring.partition_of(self.layout.keys[key].token());
         let n = self.layout.properties(key).fixed.n;
-        let primaries = ring.primaries(partition, n);
-        let fallbacks = ring.fallbacks(partition, n);
+        let region = ring.members[&self.layout.nodes[coordinator]].region;
+        let primaries = ring.primaries(region, partition, n);
+        let fallbacks = ring.fallbacks(region, partition, n);
         let indices = |nodes: &[NodeId]| -> Vec<usize> {
             nodes.iter().map(|&node| self.layout.index_of(node)).collect()
         };
@@ -76,8 +77,13 @@ impl World {
         let partition = self.layout.ring.partition_of(self.layout.keys[key].token());
         // A put with w=3 that is in flight when `replicas` drops to 2 can never succeed (seed 285 of `all`).
         let w = usize::from(self.history.keys[key].writes[index].quorum.w);
-        let owner_counts = || self.rings_in_use().map(|ring| ring.table[partition.index()].len());
+        let regions = || self.rings_in_use().flat_map(|ring| ring.region_rings());
+        let owner_counts = || regions().map(|ring| ring.table[partition.index()].len());
         if owner_counts().any(|count| count < w) && owner_counts().any(|count| count >= w) {
+            return;
+        }
+        // Nor can a put whose region has just been told to leave (seed 14 of `regions`).
+        if self.layout.region_in(&self.layout.ring, self.history.call(call).site).is_none() {
             return;
         }
         let owners = self.owners_in_use(partition);

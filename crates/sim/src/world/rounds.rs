@@ -288,8 +288,11 @@ impl World {
             self.history.violations.push(violation.to_owned());
         }
         let owners = &self.layout.ring.table[partition.index()];
-        let owner_count = owners.len() as u8;
-        let fallbacks = self.layout.ring.fallbacks(partition, owner_count);
+        let ring = &self.layout.ring;
+        let fallbacks = ring
+            .regions
+            .iter()
+            .flat_map(|region| ring.fallbacks(region.id, partition, ring.replicas));
         let participants: BTreeSet<NodeId> = owners.iter().chain(fallbacks).copied().collect();
         let indices: Vec<usize> =
             participants.into_iter().map(|node| self.layout.index_of(node)).collect();

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use stator_core::object::{BucketName, Container, Key, ObjectKey};
-use stator_core::quorum::{Level, QuorumOptions};
+use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::types::{Document, Update};
 use stator_db::{Error, Expiry, Node};
 
@@ -172,7 +172,7 @@ impl World {
             self.stats.sessions_checked += 1;
             let key = session.key.clone();
             let r = (!key.bucket().is_strong()).then_some(Level::All);
-            let quorum = QuorumOptions { r, ..QuorumOptions::default() };
+            let quorum = QuorumSettings { r, ..QuorumSettings::default() };
             self.spawn(
                 self.node_for_task(0),
                 async move |node| read_text(&node.db().with_quorum(quorum), &key).await,

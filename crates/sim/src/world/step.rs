@@ -130,6 +130,7 @@ impl World {
         self.check_promises(process, &input, &effects);
         self.check_budget(process, shard, &input, &effects);
         self.check_fallbacks(process, shard, &input, &effects);
+        self.check_locality(process.node, &effects);
         self.check_log(process, shard, &input, &effects);
         self.record_collected(process, &effects);
         self.check_step(process, &pre_step, &effects);

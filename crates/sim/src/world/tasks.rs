@@ -155,6 +155,22 @@ impl World {
     /// Returns the first node that accepts connections, starting at `preferred`. Final reads go only to
     /// members.
     pub(super) fn node_for_task(&self, preferred: usize) -> usize {
+        self.first_open_node((preferred..self.nodes.len()).chain(0..preferred)).unwrap_or(preferred)
+    }
+
+    /// Like [`Self::node_for_task`], for a client that relies on strict quorums. It stays in one region, which is
+    /// determined by `client`.
+    pub(super) fn local_node_for_task(&self, client: usize, preferred: usize) -> usize {
+        if self.in_final_reads {
+            return self.node_for_task(preferred);
+        }
+        let mut nodes = self.nodes_at(client % self.layout.initial_sites);
+        let first = preferred % nodes.len();
+        nodes.rotate_left(first);
+        self.first_open_node(nodes.iter().copied()).unwrap_or(nodes[0])
+    }
+
+    fn first_open_node(&self, mut candidates: impl Iterator<Item = usize>) -> Option<usize> {
         let is_member = |node: usize| {
             self.rings_in_use().all(|ring| ring.members.contains_key(&self.layout.nodes[node]))
         };
@@ -163,7 +179,7 @@ impl World {
                 && self.nodes[node].stop == StopState::Running
                 && (!self.in_final_reads || is_member(node))
         };
-        (preferred..self.nodes.len()).chain(0..preferred).find(accepts_calls).unwrap_or(preferred)
+        candidates.find(accepts_calls)
     }
 
     /// Starts a call on a node. `on_done` receives its output, or `None` on a timeout.

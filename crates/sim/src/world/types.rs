@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use stator_core::protocol::request::Outcome;
-use stator_core::quorum::{Level, QuorumOptions};
+use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::time::{Instant, WallTime};
 use stator_core::types::{RETRY_WINDOW, Tally};
 use stator_db::Error;
@@ -153,12 +153,17 @@ impl World {
         let preferred = self.typed.rng.index(self.nodes.len());
         let (key, operation) =
             (self.typed.objects[call.object].key.clone(), call.operation.clone());
-        let quorum = QuorumOptions {
+        let quorum = QuorumSettings {
             r: self.in_final_reads.then_some(Level::All),
-            ..QuorumOptions::default()
+            ..QuorumSettings::default()
         };
+        let is_strict = self.history.typed[self.typed.objects[call.object].values.start].is_strict;
         self.spawn(
-            self.node_for_task(preferred),
+            if is_strict && !key.bucket().is_strong() {
+                self.local_node_for_task(call.object, preferred)
+            } else {
+                self.node_for_task(preferred)
+            },
             |node| async move { operation.execute(&node.db().with_quorum(quorum), key).await },
             |world, result| world.finish_typed_call(call, result),
         );

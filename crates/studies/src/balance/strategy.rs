@@ -4,7 +4,7 @@ use std::fmt;
 
 use bytes::BytesMut;
 use stator_core::identity::{ClusterId, NodeId};
-use stator_core::ring::{Change, Member, Ring, Weight, plan};
+use stator_core::ring::{Change, Member, RegionId, Ring, Weight, plan};
 use stator_core::token::PartitionCount;
 
 use crate::popularity::{Popularity, random_token};
@@ -158,6 +158,7 @@ pub fn grow_ring(partitions: PartitionCount, size: ClusterSize, rng: &mut Rng) -
         name: format!("n{}", index + 1),
         zone: String::new(),
         weight: Weight::DEFAULT,
+        region: RegionId::FIRST,
     };
     let founder = NodeId::new(rng.bits());
     let mut ring =

@@ -10,7 +10,7 @@ use stator_core::membership::effect::{
 };
 use stator_core::membership::facts::{Addresses, Facts};
 use stator_core::membership::{Membership, MembershipConfig, MembershipMessage, RestoredState};
-use stator_core::ring::{Member, Ring, Weight};
+use stator_core::ring::{Member, RegionId, Ring, Weight};
 use stator_core::time::{Instant, Now, WallTime};
 use stator_core::token::PartitionCount;
 
@@ -98,6 +98,7 @@ fn ring(nodes: usize) -> Ring {
         name: format!("n{}", node + 1),
         zone: String::new(),
         weight: Weight::DEFAULT,
+        region: RegionId::FIRST,
     };
     let partitions = PartitionCount::new(1).expect("1 is a power of two");
     let mut ring = Ring::bootstrap(CLUSTER, partitions, 3, id(0), member(0));
@@ -167,6 +168,7 @@ impl Cluster {
             heartbeat_interval: MembershipConfig::HEARTBEAT_INTERVAL,
             phi_threshold: self.threshold,
             shards: 1,
+            region: None,
         };
         let facts = state.saved.clone();
         let restored = RestoredState { cluster: Some(CLUSTER), facts, ..RestoredState::default() };

@@ -15,7 +15,7 @@ use stator_core::membership::effect::{MembershipEffect, MembershipInput, SaveId}
 use stator_core::membership::facts::{Addresses, FactVersion, Facts, NodeFact};
 use stator_core::membership::{Membership, MembershipConfig, MembershipMessage, RestoredState};
 use stator_core::ring::transfer::MoveReport;
-use stator_core::ring::{Change, Member, Ring, RingVersion, Weight, plan};
+use stator_core::ring::{Change, Member, RegionId, Ring, RingVersion, Weight, plan};
 use stator_core::time::Instant;
 use stator_core::token::PartitionCount;
 
@@ -212,6 +212,7 @@ fn config(me: NodeId, index: usize) -> MembershipConfig {
         heartbeat_interval: MembershipConfig::HEARTBEAT_INTERVAL,
         phi_threshold: MembershipConfig::PHI_THRESHOLD,
         shards: 2,
+        region: None,
     }
 }
 
@@ -231,6 +232,7 @@ fn facts(ids: &[NodeId], partitions: PartitionCount) -> Facts {
             conversion: stator_core::lifecycle::ConversionFact::default(),
             votes: 0,
             progress: MoveReport::default(),
+            region: None,
         };
         (*node, fact)
     };
@@ -240,7 +242,12 @@ fn facts(ids: &[NodeId], partitions: PartitionCount) -> Facts {
 
 /// Builds the ring that results when all nodes join at once.
 fn ring(ids: &[NodeId], partitions: PartitionCount) -> Ring {
-    let member = |index| Member { name: name(index), zone: zone(index), weight: Weight::DEFAULT };
+    let member = |index| Member {
+        name: name(index),
+        zone: zone(index),
+        weight: Weight::DEFAULT,
+        region: RegionId::FIRST,
+    };
     let initial_ring = Ring::bootstrap(CLUSTER, partitions, 3, ids[0], member(0));
     let join =
         |(index, node): (usize, &NodeId)| Change { node: *node, change: member(index).into() };

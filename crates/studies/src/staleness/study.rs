@@ -8,7 +8,7 @@ use stator_core::object::{BucketName, Key, ObjectKey};
 use stator_core::protocol::request::{
     ClientRequestId, ClientResult, Operation, Precedence, PutRequest, Response,
 };
-use stator_core::quorum::{Level, QuorumOptions};
+use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::random::Random;
 use stator_core::staleness::{QuorumSetting, StalenessModel};
 use stator_core::time::Instant;
@@ -160,10 +160,10 @@ impl Run<'_> {
         let setting = self.setting_of(cell);
         let writer = self.rng.index(usize::from(cluster.replicas()));
         let level = |count| Some(Level::Count(count));
-        let quorum = QuorumOptions {
+        let quorum = QuorumSettings {
             w: level(setting.w()),
             dw: level(setting.dw()),
-            ..QuorumOptions::default()
+            ..QuorumSettings::default()
         };
         let request = PutRequest {
             key: key(number),
@@ -205,7 +205,7 @@ impl Run<'_> {
         let reader = (trial.writer + offset) % self.study.nodes;
         let read_delay = Duration::from_millis(READ_DELAYS_MS[trial.cell % READ_DELAYS_MS.len()]);
         let r = Some(Level::Count(self.setting_of(trial.cell).r()));
-        let quorum = QuorumOptions { r, ..QuorumOptions::default() };
+        let quorum = QuorumSettings { r, ..QuorumSettings::default() };
         let operation = Operation::Get { key: key(write_call / 2), quorum, with_context: true };
         self.trials.insert(write_call + 1, trial);
         cluster.call(reader, cluster.now().after(read_delay), write_call + 1, operation);

@@ -47,7 +47,7 @@ codes! {
     MoveLevel { New = 0, Old = 1, Both = 2, ReadNew = 3 }
     QuorumMode { Sloppy = 1, Strict = 2 }
     ReadKind { State = 1, Digest = 2 }
-    StageSlot { Membership = 1, Weight = 2, Zone = 3, Replicas = 4, Rebalance = 5 }
+    StageSlot { Membership = 1, Weight = 2, Zone = 3, Replicas = 4, Rebalance = 5, RegionName = 6 }
 }
 
 /// The wire code for `ReplicateRefusal::Behind`, whose epoch is sent in a separate field.

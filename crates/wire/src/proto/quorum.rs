@@ -1,6 +1,6 @@
 //! Requested quorums, and the error for quorums that can't be met.
 
-use stator_core::quorum::{ImpossibleQuorum, Level, QuorumOptions};
+use stator_core::quorum::{ImpossibleQuorum, Level, QuorumSettings};
 
 use super::code::Code;
 use super::field::{Field, byte, known_kind};
@@ -16,10 +16,10 @@ const LEVEL_QUORUM: u32 = 257;
 const LEVEL_ALL: u32 = 258;
 
 /// The names of the quorum options, as the core spells them.
-const NAMES: [&str; 6] = ["r", "pr", "w", "pw", "dw", "node_confirms"];
+const NAMES: [&str; 7] = ["r", "pr", "w", "pw", "dw", "node_confirms", "region_confirms"];
 
-impl From<&QuorumOptions> for QuorumMessage {
-    fn from(options: &QuorumOptions) -> Self {
+impl From<&QuorumSettings> for QuorumMessage {
+    fn from(options: &QuorumSettings) -> Self {
         Self {
             r: options.r.map(encode_level),
             pr: options.pr.map(encode_level),
@@ -27,12 +27,13 @@ impl From<&QuorumOptions> for QuorumMessage {
             pw: options.pw.map(encode_level),
             dw: options.dw.map(encode_level),
             node_confirms: options.node_confirms.map(encode_level),
+            region_confirms: options.region_confirms.map(encode_level),
             mode: options.mode.map(Code::code),
         }
     }
 }
 
-impl TryFrom<QuorumMessage> for QuorumOptions {
+impl TryFrom<QuorumMessage> for QuorumSettings {
     type Error = WireError;
 
     fn try_from(message: QuorumMessage) -> Result<Self, WireError> {
@@ -43,6 +44,7 @@ impl TryFrom<QuorumMessage> for QuorumOptions {
             pw: decode_level("quorum.pw", message.pw)?,
             dw: decode_level("quorum.dw", message.dw)?,
             node_confirms: decode_level("quorum.node_confirms", message.node_confirms)?,
+            region_confirms: decode_level("quorum.region_confirms", message.region_confirms)?,
             mode: message.mode.map(|mode| Code::from_code("quorum.mode", mode)).transpose()?,
         })
     }
@@ -78,6 +80,15 @@ impl From<&ImpossibleQuorum> for ImpossibleQuorumMessage {
                     name: name.to_owned(),
                     requested: requested.into(),
                     n: n.into(),
+                    counts_regions: false,
+                })
+            }
+            ImpossibleQuorum::MoreThanRegions { requested, regions } => {
+                ImpossibleKind::MoreThanReplicas(MoreThanReplicas {
+                    name: "w".to_owned(),
+                    requested: requested.into(),
+                    n: regions.into(),
+                    counts_regions: true,
                 })
             }
             ImpossibleQuorum::MoreThanTotal { name, requested, total_name, total } => {
@@ -99,6 +110,12 @@ impl TryFrom<ImpossibleQuorumMessage> for ImpossibleQuorum {
 
     fn try_from(message: ImpossibleQuorumMessage) -> Result<Self, WireError> {
         match known_kind("impossible_quorum.kind", message.kind)? {
+            ImpossibleKind::MoreThanReplicas(details) if details.counts_regions => {
+                Ok(Self::MoreThanRegions {
+                    requested: byte("impossible_quorum.requested", details.requested)?,
+                    regions: byte("impossible_quorum.n", details.n)?,
+                })
+            }
             ImpossibleKind::MoreThanReplicas(details) => Ok(Self::MoreThanReplicas {
                 name: option_name("impossible_quorum.name", &details.name)?,
                 requested: byte("impossible_quorum.requested", details.requested)?,

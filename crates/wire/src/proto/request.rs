@@ -88,6 +88,7 @@ impl From<&ReplicaCounts> for ReplicaCountsMessage {
             durable: replicas.durable.into(),
             configured: replicas.configured.into(),
             existing: replicas.existing.into(),
+            regions: replicas.regions.into(),
         }
     }
 }
@@ -103,6 +104,7 @@ impl TryFrom<ReplicaCountsMessage> for ReplicaCounts {
             primaries,
             fallbacks: in_range("replicas.fallbacks", message.fallbacks, 0, max_fallbacks)? as u8,
             durable: byte("replicas.durable", message.durable)?,
+            regions: byte("replicas.regions", message.regions)?,
             configured: byte("replicas.configured", message.configured)?,
             existing: byte("replicas.existing", message.existing)?,
         })

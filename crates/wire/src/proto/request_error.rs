@@ -68,7 +68,8 @@ impl From<&RequestError> for RequestErrorMessage {
         let kind = match *error {
             RequestError::Context(error) => ErrorKind::Context(error.code()),
             RequestError::Quorum(ref quorum_error) => ErrorKind::Quorum(quorum_error.into()),
-            RequestError::NotEnoughReplicas { needed, reachable } => {
+            RequestError::NotEnoughReplicas { needed, reachable }
+            | RequestError::NotEnoughRegions { needed, reachable } => {
                 ErrorKind::NotEnoughReplicas(Shortfall::new(needed, reachable))
             }
             RequestError::TooManySiblings { siblings, max } => {
@@ -99,7 +100,11 @@ impl From<&RequestError> for RequestErrorMessage {
             // the put ends as indeterminate.
             _ => return Self::default(),
         };
-        Self { kind: Some(kind), clocks_disagree: *error == RequestError::ClocksDisagree }
+        Self {
+            kind: Some(kind),
+            clocks_disagree: *error == RequestError::ClocksDisagree,
+            counts_regions: matches!(error, RequestError::NotEnoughRegions { .. }),
+        }
     }
 }
 
@@ -114,7 +119,11 @@ impl TryFrom<RequestErrorMessage> for RequestError {
             ErrorKind::Quorum(quorum_error) => Self::Quorum(quorum_error.try_into()?),
             ErrorKind::NotEnoughReplicas(shortfall) => {
                 let (needed, reachable) = shortfall.decode()?;
-                Self::NotEnoughReplicas { needed, reachable }
+                if error.counts_regions {
+                    Self::NotEnoughRegions { needed, reachable }
+                } else {
+                    Self::NotEnoughReplicas { needed, reachable }
+                }
             }
             ErrorKind::TooManySiblings(Siblings { siblings, max }) => {
                 Self::TooManySiblings { siblings, max }

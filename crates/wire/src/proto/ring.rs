@@ -8,11 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use stator_core::identity::NodeId;
 use stator_core::lifecycle::Databases;
-use stator_core::ring::{Cancellation, Member, ReplicaHistory, Ring, RingVersion, Walks, Weight};
+use stator_core::ring::{
+    Cancellation, Member, Region, RegionId, ReplicaHistory, Ring, RingCache, RingVersion, Weight,
+};
 use stator_core::token::PartitionCount;
 
 use super::field::{Field, cluster, encode_cluster, in_range, positive_byte};
-use super::generated::common::{MemberMessage, RingMessage};
+use super::generated::common::{MemberMessage, RegionMessage, RingMessage};
 use super::progress::{decode_bitmap, encode_bitmap};
 use crate::error::WireError;
 
@@ -31,6 +33,12 @@ impl From<&Ring> for RingMessage {
                 .iter()
                 .map(|(&node, member)| encode_member(node, member))
                 .collect(),
+            regions: ring
+                .regions
+                .iter()
+                .filter(|_| ring.uses_regions())
+                .map(encode_region)
+                .collect(),
             removed: ring.removed.iter().map(|node| node.get()).collect(),
             table: encode_table(ring),
             dead: ring.dead.iter().map(|node| node.get()).collect(),
@@ -48,12 +56,17 @@ impl From<&Ring> for RingMessage {
     }
 }
 
+fn encode_region(region: &Region) -> RegionMessage {
+    RegionMessage { id: region.id.0, name: region.name.clone(), removals: region.removals }
+}
+
 fn encode_member(node: NodeId, member: &Member) -> MemberMessage {
     MemberMessage {
         node: node.get(),
         name: member.name.clone(),
         zone: member.zone.clone(),
         weight: member.weight.get(),
+        region: member.region.0,
     }
 }
 
@@ -99,13 +112,16 @@ impl TryFrom<RingMessage> for Ring {
                 lowest: positive_byte("ring.lowest_replicas", lowest)?,
             }),
         };
-        let table = decode_table(&message.table, partitions, replicas, &members)?;
+        let regions = decode_regions(message.regions, &members)?;
+        let max_owners = replicas.saturating_mul(u8::try_from(regions.len()).unwrap_or(u8::MAX));
+        let table = decode_table(&message.table, partitions, max_owners, &members)?;
         Ok(Self {
             cluster: cluster("ring.cluster", &message.cluster)?,
             version: RingVersion(message.version),
             replicas,
             replica_history,
             partitions,
+            regions,
             members,
             removed,
             dead,
@@ -115,7 +131,7 @@ impl TryFrom<RingMessage> for Ring {
             converted: Databases(message.converted as u16),
             strong_databases: message.strong_databases,
             table,
-            walks: Walks::default(),
+            cache: RingCache::default(),
         })
     }
 }
@@ -127,10 +143,33 @@ fn decode_members(messages: Vec<MemberMessage>) -> Result<BTreeMap<NodeId, Membe
     }
     let member = |message: MemberMessage| {
         let weight = decode_weight("member.weight", message.weight)?;
-        let member = Member { name: message.name, zone: message.zone, weight };
+        let member = Member {
+            name: message.name,
+            zone: message.zone,
+            region: RegionId(message.region),
+            weight,
+        };
         Ok((NodeId::new(message.node), member))
     };
     messages.into_iter().map(member).collect()
+}
+
+/// Decodes the regions, which must be strictly ascending and include those of all members.
+fn decode_regions(
+    messages: Vec<RegionMessage>,
+    members: &BTreeMap<NodeId, Member>,
+) -> Result<Vec<Region>, WireError> {
+    let region = |RegionMessage { id, name, removals }| Region { id: RegionId(id), name, removals };
+    let regions: Vec<Region> = if messages.is_empty() {
+        vec![Region::default()]
+    } else {
+        messages.into_iter().map(region).collect()
+    };
+    let has_region = |member: &Member| regions.iter().any(|region| region.id == member.region);
+    if !regions.is_sorted_by(|a, b| a.id < b.id) || !members.values().all(has_region) {
+        return Err(WireError::Unsorted { field: "ring.regions" });
+    }
+    Ok(regions)
 }
 
 fn decode_table(

@@ -8,7 +8,7 @@ use super::bucket::moment;
 use super::code::Code;
 use super::field::{known_kind, positive_byte};
 use super::generated::peer::{
-    ChangeMessage, Join, StagedEntry, change_message::Kind as ChangeKind,
+    ChangeMessage, Join, RenameRegion, StagedEntry, change_message::Kind as ChangeKind,
 };
 use super::ring::decode_weight;
 use crate::error::WireError;
@@ -37,9 +37,10 @@ impl TryFrom<StagedEntry> for ((NodeId, StageSlot), StagedFact) {
 impl From<&StagedChange> for ChangeMessage {
     fn from(change: &StagedChange) -> Self {
         let kind = match change {
-            StagedChange::Join { name, zone, weight } => ChangeKind::Join(Join {
+            StagedChange::Join { name, zone, region, weight } => ChangeKind::Join(Join {
                 name: name.clone(),
                 zone: zone.clone(),
+                region: region.clone(),
                 weight: weight.get(),
             }),
             StagedChange::Leave => ChangeKind::Leave(()),
@@ -49,6 +50,9 @@ impl From<&StagedChange> for ChangeMessage {
             StagedChange::Zone(zone) => ChangeKind::Zone(zone.clone()),
             StagedChange::Replicas(replicas) => ChangeKind::Replicas((*replicas).into()),
             StagedChange::Rebalance(version) => ChangeKind::Rebalance(version.0),
+            StagedChange::RenameRegion(name, version) => {
+                ChangeKind::RenameRegion(RenameRegion { name: name.clone(), ring: version.0 })
+            }
         };
         Self { kind: Some(kind) }
     }
@@ -59,9 +63,12 @@ impl TryFrom<ChangeMessage> for StagedChange {
 
     fn try_from(message: ChangeMessage) -> Result<Self, WireError> {
         Ok(match known_kind("staged.change", message.kind)? {
-            ChangeKind::Join(Join { name, zone, weight: number }) => {
-                Self::Join { name, zone, weight: decode_weight("staged.join.weight", number)? }
-            }
+            ChangeKind::Join(Join { name, zone, region, weight: number }) => Self::Join {
+                name,
+                zone,
+                region,
+                weight: decode_weight("staged.join.weight", number)?,
+            },
             ChangeKind::Leave(()) => Self::Leave,
             ChangeKind::RemoveDead(()) => Self::RemoveDead,
             ChangeKind::ReplaceBy(node) => Self::ReplaceBy(NodeId::new(node)),
@@ -71,6 +78,9 @@ impl TryFrom<ChangeMessage> for StagedChange {
                 Self::Replicas(positive_byte("staged.replicas", replicas)?)
             }
             ChangeKind::Rebalance(version) => Self::Rebalance(RingVersion(version)),
+            ChangeKind::RenameRegion(RenameRegion { name, ring }) => {
+                Self::RenameRegion(name, RingVersion(ring))
+            }
         })
     }
 }

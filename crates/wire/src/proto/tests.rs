@@ -5,6 +5,7 @@ mod clusters;
 mod errors;
 mod golden;
 mod invalid;
+mod regions;
 mod schema;
 mod strong;
 mod values;
@@ -316,20 +317,21 @@ fn large_ring_encodes_compactly() {
 /// Twenty members, 4096 partitions, three replicas.
 fn large_ring() -> Ring {
     use stator_core::identity::{ClusterId, NodeId};
-    use stator_core::ring::{Member, Walks, Weight};
+    use stator_core::ring::{Member, RegionId, RingCache, Weight};
     use stator_core::token::PartitionCount;
 
     let member = |index: u64| Member {
         name: format!("n{index}"),
         zone: format!("rack-{}", index % 4),
         weight: Weight::DEFAULT,
+        region: RegionId::FIRST,
     };
     let node = |index: u64| NodeId::new(index.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let replicas = |partition: u64| (0..3).map(|offset| node((partition + offset) % 20)).collect();
     let partitions = PartitionCount::new(4096).unwrap();
     let initial = Ring::bootstrap(ClusterId::new(9), partitions, 3, node(0), member(0));
     Ring {
-        walks: Walks::default(),
+        cache: RingCache::default(),
         members: (0..20).map(|index| (node(index), member(index))).collect(),
         table: (0..4096).map(replicas).collect(),
         ..initial

@@ -82,7 +82,7 @@ impl TokenCopy {
 
     async fn raise(&mut self, client: &Client) -> Result<(), ClientError> {
         let (members, floor) =
-            (client.members().await?, self.max_version.min(CollectRound::MAX_REQUESTED.0));
+            (client.all_members().await?, self.max_version.min(CollectRound::MAX_REQUESTED.0));
         let owners = members.iter().filter(|member| !member.is_joining() && !member.is_removed());
         try_join_all(owners.map(|member| versions::raise(client, member, floor))).await?;
         self.floor = self.max_version;

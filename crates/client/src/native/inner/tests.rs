@@ -1,4 +1,4 @@
-use stator_core::quorum::QuorumOptions;
+use stator_core::quorum::QuorumSettings;
 
 use super::*;
 use crate::fake::{Action, FakeNode, cluster, key, publish_ring};
@@ -13,7 +13,7 @@ fn inner(fakes: &[FakeNode]) -> Arc<Inner> {
 
 async fn delete(inner: &Inner, timeout: Duration) -> Result<SourcedResponse, Failure> {
     let name = object("carts", "alice");
-    let request = CallRequest::Delete { key: name.clone(), quorum: QuorumOptions::default() };
+    let request = CallRequest::Delete { key: name.clone(), quorum: QuorumSettings::default() };
     let options = RequestOptions { timeout: Some(timeout), ..RequestOptions::default() };
     inner.execute(&name, request, Effect::Write, &options).await
 }

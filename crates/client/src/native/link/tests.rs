@@ -1,7 +1,7 @@
 use bytes::Bytes;
 use stator_core::object::{Metadata, Value};
 use stator_core::protocol::request::Precedence;
-use stator_core::quorum::QuorumOptions;
+use stator_core::quorum::QuorumSettings;
 use stator_wire::secret::Secret;
 
 use super::*;
@@ -12,7 +12,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_ATTEMPTS: usize = 10;
 
 fn get(name: &str) -> CallRequest {
-    CallRequest::Get { key: object("b", name), quorum: QuorumOptions::default(), seen: None }
+    CallRequest::Get { key: object("b", name), quorum: QuorumSettings::default(), seen: None }
 }
 
 fn has_key(request: &CallRequest, name: &str) -> bool {
@@ -113,7 +113,7 @@ async fn large_value_extends_deadline() {
         key: object("b", "k"),
         context: None,
         value: NewValue::Value(value),
-        quorum: QuorumOptions::default(),
+        quorum: QuorumSettings::default(),
         precedence: Precedence::Newest,
     };
     // Retry, since a stalled machine can miss any deadline.

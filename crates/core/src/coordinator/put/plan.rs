@@ -7,10 +7,10 @@ use crate::coordinator::tally::Thresholds;
 use crate::identity::NodeId;
 use crate::protocol::effect::DiskLevel;
 use crate::protocol::request::{PutRequest, RequestError};
-use crate::quorum::{QuorumMode, QuorumOptions, WriteQuorum};
+use crate::quorum::{QuorumMode, QuorumSettings, WriteQuorum};
 use crate::ring::transfer::{Epoch, Placement};
 use crate::ring::view::View;
-use crate::ring::{Ring, RingVersion};
+use crate::ring::{RegionId, Ring, RingVersion};
 use crate::step::StepContext;
 use crate::token::Partition;
 
@@ -26,10 +26,11 @@ pub(super) struct WritePlan<'a> {
     pub(super) properties: BucketProperties,
 }
 
-/// The replicas of a partition in one ring, and the quorum that the put needs among them.
+/// The replicas of a partition in one ring and region, and the quorum that the put needs among them.
 #[derive(Clone, Debug)]
 pub(super) struct Replicas<'a> {
     pub(super) ring: RingVersion,
+    pub(super) region: RegionId,
     pub(super) primaries: &'a [NodeId],
     /// Fallback candidates, in order of preference. Empty for a strict quorum.
     pub(super) fallbacks: Vec<NodeId>,
@@ -76,7 +77,7 @@ pub(super) fn plan_write<'r>(
     let placement = view.placement(ring, partition, None);
     let properties = view.bucket(request.key.bucket());
     let (mut serving, mut other) =
-        write_replicas(&placement, partition, &properties, &request.quorum)?;
+        write_replicas(&placement, view.region, partition, &properties, &request.quorum)?;
     if cx.disk >= DiskLevel::Reserve && request.value.needs_space() {
         return Err(RequestError::DiskReserve);
     }
@@ -90,13 +91,15 @@ pub(super) fn plan_write<'r>(
 #[inline]
 fn write_replicas<'r>(
     placement: &Placement<'r>,
+    region: RegionId,
     partition: Partition,
     properties: &BucketProperties,
-    options: &QuorumOptions,
+    options: &QuorumSettings,
 ) -> Result<(Replicas<'r>, Option<Replicas<'r>>), RequestError> {
-    let mut serving = Replicas::new(placement.read_ring, partition, properties, options)?;
-    let other =
-        placement.second_ring.map(|ring| Replicas::new(ring, partition, properties, options));
+    let mut serving = Replicas::new(placement.read_ring, region, partition, properties, options)?;
+    let other = placement
+        .second_ring
+        .map(|ring| Replicas::new(ring, region, partition, properties, options));
     let mut other = other.transpose()?;
     if let Some(other) = &mut other {
         // While a cluster grows, one of the two rings may have fewer nodes than the put needs.
@@ -142,12 +145,13 @@ fn check_minter<'r>(
 /// Whether the nodes for which `accepts` holds are enough for a put with the bucket's quorum.
 pub(in crate::coordinator) fn has_write_quorum(
     placement: &Placement<'_>,
+    region: RegionId,
     partition: Partition,
     properties: &BucketProperties,
     accepts: impl Fn(NodeId) -> bool,
 ) -> bool {
     let Ok((serving, other)) =
-        write_replicas(placement, partition, properties, &QuorumOptions::default())
+        write_replicas(placement, region, partition, properties, &QuorumSettings::default())
     else {
         return false;
     };
@@ -163,23 +167,27 @@ impl<'a> Replicas<'a> {
     /// Looks up the partition's replicas in `ring` and resolves the request's quorum against them.
     pub(super) fn new(
         ring: &'a Ring,
+        region: RegionId,
         partition: Partition,
         properties: &BucketProperties,
-        options: &QuorumOptions,
+        options: &QuorumSettings,
     ) -> Result<Self, RequestError> {
         let n = properties.fixed.n;
-        let primaries = ring.primaries(partition, n);
+        let primaries = ring.primaries(region, partition, n);
+        if primaries.is_empty() {
+            return Err(RequestError::NotMember);
+        }
         let quorum = properties.write_quorum(primaries.len() as u8, options)?;
         let fallbacks = match quorum.mode() {
-            QuorumMode::Sloppy => ring.fallbacks(partition, n).to_vec(),
+            QuorumMode::Sloppy => ring.fallbacks(region, partition, n).to_vec(),
             QuorumMode::Strict => Vec::new(),
         };
-        Ok(Self { ring: ring.version, primaries, fallbacks, quorum })
+        Ok(Self { ring: ring.version, region, primaries, fallbacks, quorum })
     }
 
     /// Removes unreachable fallbacks, and fails if too few nodes remain for the quorum. `local_fallbacks` is
     /// 1 if this node is itself a fallback in this ring, and 0 otherwise.
-    fn check_reachable(
+    pub(super) fn check_reachable(
         &mut self,
         me: NodeId,
         is_reachable: impl Fn(NodeId) -> bool,

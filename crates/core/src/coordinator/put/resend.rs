@@ -8,6 +8,7 @@
 
 use super::Put;
 use super::plan::Replicas;
+use super::regions::distant_replicas;
 use crate::coordinator::Progress;
 use crate::coordinator::postponed::next_retry;
 use crate::identity::NodeId;
@@ -149,8 +150,13 @@ impl Put {
         let placement = view.placement(ring, self.partition, Some(required));
         let replicas_in = |ring| {
             let properties = view.bucket(self.key.bucket());
-            let mut replicas =
-                Replicas::new(ring, self.partition, &properties, &self.requested_quorum)?;
+            let mut replicas = Replicas::new(
+                ring,
+                view.region,
+                self.partition,
+                &properties,
+                &self.requested_quorum,
+            )?;
             // This node has the write already.
             replicas.fallbacks.retain(|&node| node != me);
             Ok::<_, RequestError>(replicas)
@@ -162,7 +168,13 @@ impl Put {
         };
         let has_hedge_timer = self.sets.has_spare_fallback();
         self.epoch = placement.epoch.max(required);
-        self.sets.move_to(&serving, other.as_ref());
+        let distant = if self.sets.region_confirms() > 1 {
+            let properties = view.bucket(self.key.bucket());
+            distant_replicas(view, &placement, self.partition, &properties, &self.requested_quorum)
+        } else {
+            Vec::new()
+        };
+        self.sets.move_to(&serving, other.as_ref(), &distant);
         for node in self.sets.pending_nodes() {
             if node == me {
                 continue;

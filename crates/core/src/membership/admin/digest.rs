@@ -25,8 +25,9 @@ impl PlanDigest {
 /// The text that is hashed for a change. It must be stable, because different releases compare the hash.
 fn canonical_text(change: &StagedChange) -> String {
     match change {
-        StagedChange::Join { name, zone, weight } => {
-            format!("join {name:?} {zone:?} {}", weight.get())
+        StagedChange::Join { name, zone, region, weight } => {
+            let region = region.as_ref().map(|region| format!(" {region:?}")).unwrap_or_default();
+            format!("join {name:?} {zone:?} {}{region}", weight.get())
         }
         StagedChange::Leave => "leave".to_owned(),
         StagedChange::RemoveDead => "remove-dead".to_owned(),
@@ -35,6 +36,7 @@ fn canonical_text(change: &StagedChange) -> String {
         StagedChange::Zone(zone) => format!("zone {zone:?}"),
         StagedChange::Replicas(replicas) => format!("replicas {replicas}"),
         StagedChange::Rebalance(_) => "rebalance".to_owned(),
+        StagedChange::RenameRegion(name, _) => format!("rename-region {name:?}"),
     }
 }
 

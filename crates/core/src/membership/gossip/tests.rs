@@ -14,7 +14,7 @@ use crate::object::ConflictRule;
 use crate::object::Generation;
 use crate::random::Random;
 use crate::ring::transfer::MoveReport;
-use crate::ring::{Member, StagedChange, Weight};
+use crate::ring::{Member, RegionId, StagedChange, Weight};
 use crate::time::WallTime;
 use crate::token::{Partition, PartitionCount};
 
@@ -28,7 +28,12 @@ fn node(number: u64) -> NodeId {
 /// Builds one ring in a chain. Node 1 owns everything, and each version after the first permanently removes
 /// one more node.
 fn ring(version: u64) -> Arc<Ring> {
-    let member = Member { name: "n1".into(), zone: String::new(), weight: Weight::DEFAULT };
+    let member = Member {
+        name: "n1".into(),
+        zone: String::new(),
+        weight: Weight::DEFAULT,
+        region: RegionId::FIRST,
+    };
     let partitions = PartitionCount::new(4).expect("a power of two");
     let mut ring = Ring::bootstrap(CLUSTER, partitions, 3, node(1), member);
     ring.version = RingVersion(version);
@@ -55,6 +60,7 @@ fn node_fact(boot: u64, sequence: u64) -> NodeFact {
         conversion: crate::lifecycle::ConversionFact::default(),
         votes: 0,
         progress: progress(boot, sequence),
+        region: None,
     }
 }
 

@@ -15,7 +15,9 @@ use crate::membership::admin::{AdminError, AdminId, AdminRequest, AdminResponse}
 use crate::membership::facts::{Facts, StagedFact};
 use crate::membership::staging;
 use crate::object::{BucketName, ConflictRule, Generation};
-use crate::quorum::{QuorumOptions, ReadQuorum, ReplicaCount, WriteQuorum};
+use crate::quorum::{
+    QuorumSettings, ReadQuorum, ReplicaCount, WriteQuorum, resolve_region_confirms,
+};
 use crate::ring::{Ring, StagedChange};
 use crate::time::{Deadline, Stamp};
 
@@ -137,7 +139,9 @@ impl Membership {
         if let Some(reason) = staging::validation_error(self.facts.facts(), node, &change) {
             return Err(AdminError::InvalidChange(reason));
         }
-        if change.slot().is_for_whole_ring() {
+        if matches!(change, StagedChange::RenameRegion(..)) {
+            self.require_regions()?;
+        } else if change.slot().is_for_whole_ring() {
             self.require_feature(Feature::Resizing, |names| AdminError::ResizingUnsupported {
                 names,
             })?;
@@ -203,6 +207,14 @@ impl Membership {
         };
         let properties = fact.properties(ring);
         check_mutable(properties.fixed, &properties.mutable)?;
+        if let Some(level) = request.mutable.quorum.region_confirms {
+            let regions = ring.regions.len() as u8;
+            resolve_region_confirms(level, regions, regions)
+                .map_err(|error| AdminError::InvalidBucket(error.to_string()))?;
+            if !ring.uses_regions() {
+                self.require_regions()?;
+            }
+        }
         let response = AdminResponse::BucketSet(properties);
         let facts = self.facts.facts().for_buckets([(request.bucket, fact)].into());
         Ok((facts, response))
@@ -272,7 +284,7 @@ fn only_ttl_error() -> AdminError {
 /// Checks that a bucket's default quorums are achievable with its `n`, and that `max_siblings` is nonzero.
 fn check_mutable(fixed: FixedProperties, mutable: &MutableProperties) -> Result<(), AdminError> {
     let count = ReplicaCount { configured: fixed.n, existing: fixed.n };
-    let defaults = QuorumOptions::default();
+    let defaults = QuorumSettings::default();
     let read = ReadQuorum::resolve(count, &mutable.quorum, &defaults).map(drop);
     let write = WriteQuorum::resolve(count, &mutable.quorum, &defaults).map(drop);
     read.and(write).map_err(|error| AdminError::InvalidBucket(error.to_string()))?;

@@ -81,6 +81,9 @@ impl Membership {
             return Err(AdminError::StaleVersion { requested: version, current: Box::new(plan) });
         }
         self.check_joiner_versions(&plan)?;
+        if plan.ring.uses_regions() && !self.member_ring()?.uses_regions() {
+            self.require_regions()?;
+        }
         if self.is_change_in_progress() {
             return self.commit_while_moving(id, &plan, accepted_losses, deadline);
         }

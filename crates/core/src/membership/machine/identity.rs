@@ -43,6 +43,7 @@ impl Membership {
             nonce: self.config.nonce,
             name: self.config.name.clone(),
             zone: self.config.zone.clone(),
+            region: self.config.region.clone(),
             addresses: self.config.addresses.clone(),
             shards: self.config.shards,
             ring: self.disk.ring_version(),
@@ -130,7 +131,7 @@ impl Membership {
         self.stop(COPIED_IDENTITY);
     }
 
-    fn stop(&mut self, reason: &str) -> bool {
+    pub(super) fn stop(&mut self, reason: &str) -> bool {
         if !self.stopped {
             self.stopped = true;
             self.loopback.clear();

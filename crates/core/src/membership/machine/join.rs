@@ -13,7 +13,7 @@ use super::Membership;
 use crate::identity::{ClusterId, NodeId};
 use crate::membership::effect::{Introduction, MembershipEffect, MembershipObservation};
 use crate::membership::facts::{Facts, StagedFact};
-use crate::ring::{Ring, RingVersion, StageSlot, StagedChange};
+use crate::ring::{Region, Ring, RingVersion, StageSlot, StagedChange};
 use crate::time::{Instant, Stamp};
 
 /// The maximum delay between two rounds of contacting the seeds.
@@ -30,6 +30,8 @@ pub(super) enum JoinState {
     Returning(NodeId),
     /// A member with the same name is up, so the node waits.
     NameTaken(NodeId),
+    /// The node is in a new region, and waits until all members are upgraded.
+    AwaitingUpgrade,
     /// The node was removed from the ring, and knew this version at the time.
     Removed(RingVersion),
 }
@@ -77,6 +79,9 @@ impl Membership {
         let (me, member) = (self.config.me, self.config.member());
         let ring = Ring {
             strong_databases: config.strong_databases,
+            regions: vec![
+                self.config.region.as_deref().map_or_else(Region::default, Region::first),
+            ],
             ..Ring::bootstrap(config.cluster, config.partitions, config.replicas, me, member)
         };
         self.cluster = Some(config.cluster);
@@ -175,6 +180,20 @@ impl Membership {
         if ring.removed.contains(&me) {
             return self.report_join_state(JoinState::Removed(ring.version));
         }
+        match self.config.region.as_deref().map(|name| ring.find_region(name)) {
+            None if ring.has_several_regions() => {
+                let names = ring.region_names();
+                self.stop(&format!(
+                    "this cluster has the regions {names}, so a node can't join without one: start it again with --region"
+                ));
+                return;
+            }
+            // An older member would relay the request without its region.
+            Some(None) if self.with_old_format(ring.members.keys().copied()).next().is_some() => {
+                return self.report_join_state(JoinState::AwaitingUpgrade);
+            }
+            _ => {}
+        }
         let namesake = ring.members.iter().find(|(_, member)| member.name == self.config.name);
         let join_state = match namesake {
             Some((&old, _)) => match self.is_namesake_up(old) {
@@ -189,7 +208,7 @@ impl Membership {
             return;
         }
         self.requested_join = Some(join_state);
-        self.stage_own(me, Some(self.config.member().into()));
+        self.stage_own(me, Some(self.config.join()));
         if let JoinState::Returning(old) = join_state {
             self.stage_own(old, Some(StagedChange::ReplaceBy(me)));
         }
@@ -216,6 +235,13 @@ impl Membership {
                 member,
                 address: self.address_of(member),
             },
+            JoinState::AwaitingUpgrade => {
+                let members =
+                    self.facts.ring().into_iter().flat_map(|ring| ring.members.keys().copied());
+                MembershipObservation::RegionsUnsupported {
+                    names: self.names_of(self.with_old_format(members)),
+                }
+            }
             JoinState::Removed(_) => MembershipObservation::Removed,
             JoinState::Member => MembershipObservation::Member,
             JoinState::Joining | JoinState::Returning(_) => return,

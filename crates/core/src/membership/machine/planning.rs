@@ -16,7 +16,9 @@ use crate::membership::admin::AdminError;
 use crate::membership::staging;
 use crate::ring::transfer::cancel;
 use crate::ring::view::Suspicion;
-use crate::ring::{Change, Plan, Ring, StageSlot, StagedChange, check_buckets, plan_with_shards};
+use crate::ring::{
+    Change, Plan, PlanError, Ring, StageSlot, StagedChange, check_buckets, plan_with_shards,
+};
 use crate::token::Partition;
 
 /// The staged changes, split into those that are included and those that are not.
@@ -40,6 +42,7 @@ impl Membership {
             return Ok(Plan { ring, changes: included, moves, warnings, give_up });
         }
         let facts = self.facts.facts();
+        self.check_replacements(ring, &included)?;
         let mut plan = plan_with_shards(&facts.shard_counts(), ring, &included)?;
         plan.warnings.extend(check_buckets(&facts.buckets, ring, &plan.ring)?);
         let known_dead = self.facts.facts().dead();
@@ -63,11 +66,38 @@ impl Membership {
         Ok(plan)
     }
 
+    /// Fails if a replacement is configured for another region. The planner can't tell unless it has asked to join.
+    fn check_replacements(&self, ring: &Ring, changes: &[Change]) -> Result<(), PlanError> {
+        for Change { node: old, change } in changes {
+            if let StagedChange::ReplaceBy(new) = change
+                && let Some(fact) = self.facts.facts().nodes.get(new)
+                && fact
+                    .region
+                    .as_ref()
+                    .is_some_and(|name| ring.find_region(name) != ring.region_of(*old))
+            {
+                return Err(PlanError::ReplacementInOtherRegion {
+                    old: self.name_of(*old),
+                    new: fact.name.clone(),
+                });
+            }
+        }
+        Ok(())
+    }
+
     /// Excludes joining nodes that are down, since their replicas would stay empty, and those that share a
     /// name with a remaining member or another joining node.
     fn select_staged(&self, ring: &Ring) -> Selection {
         let staged = staging::pending(self.facts.facts());
         let mut selection = Selection::default();
+        if let Some(rename) =
+            staged.iter().find(|staged| staged.change.slot() == StageSlot::RegionName)
+        {
+            let warning = "the other staged changes wait for the next plan, since a region is renamed on its own";
+            selection.warnings.extend((staged.len() > 1).then(|| warning.to_owned()));
+            selection.included.push(rename.clone());
+            return selection;
+        }
         let mut excluded: BTreeSet<NodeId> = BTreeSet::new();
         let mut joining: BTreeMap<&str, NodeId> = BTreeMap::new();
         for (node, name) in joins(&staged) {
@@ -206,7 +236,27 @@ impl Membership {
                  it hand over first"
             ));
         }
+        let partitions = self.count_lost_majorities(dead);
+        if partitions > 0 {
+            give_up.extend(dead);
+            dangers.push(format!(
+                "DANGER: this removes a majority of the owners of {partitions} partitions: their strong keys may \
+                 lose acknowledged writes, and a lock may be held twice"
+            ));
+        }
         (give_up, dangers)
+    }
+
+    /// The partitions that would lose a majority of their owners. With one region, that needs no permission.
+    fn count_lost_majorities(&self, dead: &BTreeSet<NodeId>) -> usize {
+        let known_dead = self.facts.facts().dead();
+        let all_dead = dead | &known_dead;
+        let ring = self.facts.ring().filter(|ring| ring.has_several_regions());
+        let is_lost = |owners: &&Vec<NodeId>| {
+            cancel::is_mostly_dead(owners, &all_dead)
+                && !cancel::is_mostly_dead(owners, &known_dead)
+        };
+        ring.map_or(0, |ring| ring.table.iter().filter(is_lost).count())
     }
 
     fn is_up(&self, node: NodeId) -> bool {

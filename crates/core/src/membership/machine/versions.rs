@@ -5,7 +5,7 @@ use crate::feature::{DataFormat, Feature, PeerVersion, supports};
 use crate::identity::NodeId;
 use crate::membership::admin::AdminError;
 use crate::membership::effect::{MembershipEffect, MembershipObservation};
-use crate::ring::{Plan, StagedChange};
+use crate::ring::{Plan, StageSlot, StagedChange, WHOLE_RING};
 
 impl Membership {
     /// Raises this node's format number once all members run a release that reads it (rule 29). Until then, the
@@ -74,6 +74,14 @@ impl Membership {
         if unknown.is_empty() { Ok(()) } else { Err(AdminError::VersionUnknown { names: unknown }) }
     }
 
+    /// Fails unless all members support regions, and none can be rolled back to a release that doesn't.
+    pub(super) fn require_regions(&self) -> Result<(), AdminError> {
+        self.require_feature(Feature::Regions, |names| AdminError::RegionsUnsupported { names })?;
+        let names =
+            self.names_of(self.with_old_format(self.member_ring()?.members.keys().copied()));
+        if names.is_empty() { Ok(()) } else { Err(AdminError::OldFormat { names }) }
+    }
+
     /// Fails if a joining node is too old for a feature in use.
     pub(super) fn check_joiner_versions(&self, plan: &Plan) -> Result<(), AdminError> {
         let check = |feature, is_used: bool, make_error: fn(Vec<String>) -> AdminError| {
@@ -97,6 +105,10 @@ impl Membership {
         })?;
         check(Feature::Resizing, has_resized, |names| AdminError::ResizingUnsupported { names })?;
         check(Feature::Types, facts.uses_types, |names| AdminError::TypesUnsupported { names })?;
+        let uses_regions = plan.ring.uses_regions()
+            || facts.staged.contains_key(&(WHOLE_RING, StageSlot::RegionName))
+            || facts.buckets.values().any(|fact| fact.mutable.quorum.region_confirms.is_some());
+        check(Feature::Regions, uses_regions, |names| AdminError::RegionsUnsupported { names })?;
         // Older releases ignore the ranks of collections, and would hide or delete the values that won over them.
         let may_have_ranks = facts.uses_types && self.disk.format >= DataFormat::CURRENT;
         let needs_format = has_cancelled || may_have_ranks;

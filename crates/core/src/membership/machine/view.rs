@@ -6,8 +6,9 @@ use std::sync::Arc;
 use super::Membership;
 use crate::identity::NodeId;
 use crate::membership::effect::MembershipEffect;
-use crate::ring::Ring;
+use crate::ring::transfer::Transition;
 use crate::ring::view::View;
+use crate::ring::{RegionId, Ring};
 use crate::time::Instant;
 
 /// The last published view and addresses.
@@ -28,6 +29,7 @@ impl Membership {
         let view = View {
             me: self.config.me,
             ring: self.disk.facts.ring.clone(),
+            region: self.own_region(),
             suspected: Arc::clone(&self.peers.suspected),
             buckets: Arc::clone(&self.disk.facts.buckets),
             lifecycles: Arc::clone(&self.disk.facts.lifecycles),
@@ -56,6 +58,21 @@ impl Membership {
         self.published.view = Some(Arc::clone(&view));
         let addresses = Arc::clone(&self.published.addresses);
         self.out.push(MembershipEffect::Publish { view, addresses });
+    }
+
+    /// This node's region in the durable rings. A node that is in neither uses its configured region. Without one,
+    /// it can only be sure if the cluster has never had a second region.
+    fn own_region(&self) -> RegionId {
+        let Some(ring) = &self.disk.facts.ring else { return RegionId::FIRST };
+        let previous = self.disk.facts.transition.as_deref().map(Transition::from);
+        let region =
+            [ring].into_iter().chain(previous).find_map(|ring| ring.region_of(self.config.me));
+        let configured = || match (&self.config.region, &ring.regions[..]) {
+            (Some(name), _) => ring.find_region(name),
+            (None, [only]) if only.removals.is_none() => Some(only.id),
+            (None, _) => None,
+        };
+        region.or_else(configured).unwrap_or(RegionId::NONE)
     }
 
     /// The dead nodes to publish in the view. Includes this node if peers have reported its removal while its
@@ -117,7 +134,7 @@ impl Membership {
 /// since they are only reallocated when they change.
 fn views_equal(a: &View, b: &View) -> bool {
     let version = |view: &View| view.ring.as_ref().map(|ring| ring.version);
-    version(a) == version(b)
+    (version(a), a.region) == (version(b), b.region)
         && a.suspected == b.suspected
         && (a.clock, a.dissenting_clock, a.clock_lag) == (b.clock, b.dissenting_clock, b.clock_lag)
         && (a.set_back_from, a.format, a.all_upgraded)

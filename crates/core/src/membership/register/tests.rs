@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::identity::{ClusterId, NodeId};
 use crate::random::Random;
-use crate::ring::{Member, Weight};
+use crate::ring::{Member, RegionId, Weight};
 use crate::token::PartitionCount;
 
 /// Builds an initial ring with members 1 to `members`. Only the member list matters to the register tests.
@@ -20,6 +20,7 @@ pub(super) fn base_ring(members: u64) -> Arc<Ring> {
         name: format!("n{number}"),
         zone: "z".to_owned(),
         weight: Weight::DEFAULT,
+        region: RegionId::FIRST,
     };
     let partitions = PartitionCount::new(1).expect("a power of two");
     let mut ring = Ring::bootstrap(ClusterId::new(7), partitions, 3, NodeId::new(1), member(1));

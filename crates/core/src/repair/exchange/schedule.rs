@@ -36,6 +36,8 @@ pub struct Schedule {
     queue: BTreeSet<(Instant, Pair)>,
     /// For each pair, the start time of the last exchange that left it in sync.
     last_in_sync: BTreeMap<Pair, Instant>,
+    /// When each pair was first seen.
+    added_at: BTreeMap<Pair, Instant>,
     /// Pairs whose peer was down, with the time of its return. Removed once they are in sync again.
     out_of_sync: BTreeMap<Pair, Instant>,
     /// The number of retries for each pair since the ring change last made progress.
@@ -49,6 +51,7 @@ impl Schedule {
             due: BTreeMap::new(),
             queue: BTreeSet::new(),
             last_in_sync: BTreeMap::new(),
+            added_at: BTreeMap::new(),
             out_of_sync: BTreeMap::new(),
             retries: BTreeMap::new(),
         }
@@ -133,8 +136,20 @@ impl Schedule {
         self.last_in_sync.get(&pair).copied()
     }
 
-    /// Forgets the pairs that no longer exist.
-    pub fn retain(&mut self, keep: impl Fn(&Pair) -> bool) {
+    /// For each pair, when it was last in sync, or else when it was first seen.
+    pub fn sync_times(&self) -> impl Iterator<Item = (Pair, Instant)> {
+        self.added_at.iter().map(|(&pair, &at)| (pair, self.last_in_sync(pair).unwrap_or(at)))
+    }
+
+    pub fn is_scheduled(&self, pair: Pair) -> bool {
+        self.due.contains_key(&pair)
+    }
+
+    /// Forgets the pairs that no longer exist, and records the new ones.
+    pub fn set_pairs(&mut self, now: Instant, pairs: &BTreeSet<Pair>) {
+        let keep = |pair: &Pair| pairs.contains(pair);
+        let added_at = |pair: &Pair| (*pair, self.added_at.get(pair).copied().unwrap_or(now));
+        self.added_at = pairs.iter().map(added_at).collect();
         self.due.retain(|pair, _| keep(pair));
         self.last_in_sync.retain(|pair, _| keep(pair));
         self.out_of_sync.retain(|pair, _| keep(pair));
@@ -196,13 +211,13 @@ mod tests {
     }
 
     #[test]
-    fn retain_drops_removed_pairs() {
+    fn removed_pairs_are_forgotten() {
         let mut schedule = schedule();
         schedule.schedule_urgent(at(0), A);
         schedule.schedule_urgent(at(0), B);
         schedule.mark_in_sync(at(1), A);
         schedule.mark_in_sync(at(2), B);
-        schedule.retain(|pair| *pair == B);
+        schedule.set_pairs(at(2), &[B].into());
         assert_eq!(schedule.pop_due(at(1)), Some(B));
         assert_eq!(schedule.pop_due(at(1)), None);
         assert_eq!((schedule.last_in_sync(A), schedule.last_in_sync(B)), (None, Some(at(2))));
@@ -247,7 +262,7 @@ mod tests {
         }
         assert!(delays[0] < Duration::from_millis(100), "{delays:?}");
         assert!(delays[11] >= RETRY_INTERVAL * 3 / 4, "{delays:?}");
-        schedule.retain(|_| true);
+        schedule.set_pairs(now, &[A].into());
         schedule.retry_for_move(now, A);
         assert!(schedule.due[&A].since(now) < Duration::from_millis(100), "another change");
     }

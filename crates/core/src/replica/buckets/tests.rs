@@ -11,7 +11,7 @@ use crate::object::{Container, Content, Generation, ObjectKey};
 use crate::protocol::effect::Effects;
 use crate::protocol::request::{ListPosition, ListRequest};
 use crate::protocol::store::Keyspace;
-use crate::quorum::QuorumOptions;
+use crate::quorum::QuorumSettings;
 use crate::random::Random;
 use crate::time::{Now, WallTime};
 use crate::token::Partition;
@@ -143,7 +143,7 @@ fn listed_size_includes_members_unless_page_splits_them() {
     (0..9).for_each(|name| drop(fixture.put(&head.member_key(Container::Set, &[name; 100]), "")));
     let total_bytes = fixture.usage().get(&bucket(0)).usage.bytes;
     let mut listed_bytes = |after| {
-        let (quorum, members) = (QuorumOptions::default(), None);
+        let (quorum, members) = (QuorumSettings::default(), None);
         let request = ListRequest {
             bucket: bucket(0),
             partition: PARTITION,

@@ -9,7 +9,7 @@ use crate::object::Key;
 use crate::object::context::Context;
 use crate::protocol::keys::KeysRequest;
 use crate::protocol::request::ListRequest;
-use crate::quorum::QuorumOptions;
+use crate::quorum::QuorumSettings;
 use crate::replica::Replica;
 use crate::ring::RingVersion;
 use crate::time::{Now, WallTime};
@@ -85,7 +85,7 @@ impl Node {
             partition: PARTITION,
             after: None,
             limit,
-            quorum: QuorumOptions::default(),
+            quorum: QuorumSettings::default(),
             members: None,
         };
         let mut keys = Vec::new();
@@ -241,7 +241,7 @@ fn damaged_key_excludes_replica_from_listings() {
     node.keys(b"");
     node.disk.damaged.push(key.store_key().as_bytes().clone());
     let Node { replica, disk, out } = &mut node;
-    let (bucket, quorum) = (key.bucket().clone(), QuorumOptions::default());
+    let (bucket, quorum) = (key.bucket().clone(), QuorumSettings::default());
     let request =
         ListRequest { bucket, partition: PARTITION, after: None, limit: 9, quorum, members: None };
     assert!(replica.list(ONE_PARTITION, &request, disk, out).is_err());

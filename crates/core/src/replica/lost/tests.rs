@@ -3,7 +3,7 @@ use super::super::{MintError, Write as Minting};
 use super::*;
 use crate::object::context::Context;
 use crate::protocol::request::NewValue;
-use crate::quorum::QuorumOptions;
+use crate::quorum::QuorumSettings;
 use crate::replica::Replica;
 use crate::time::{Deadline, Instant, WallTime};
 
@@ -63,7 +63,7 @@ fn lost_object_fails_only_its_bucket_listing() {
             partition: PARTITION,
             after: None,
             limit: 10,
-            quorum: QuorumOptions::default(),
+            quorum: QuorumSettings::default(),
             members: None,
         };
         replica.list(ONE_PARTITION, &request, &disk, &mut Effects::new()).map(drop)

@@ -7,7 +7,7 @@ use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::Effects;
 use crate::protocol::request::{ListRequest, MemberListing, NewValue};
 use crate::protocol::store::{Batch, Keyspace};
-use crate::quorum::QuorumOptions;
+use crate::quorum::QuorumSettings;
 use crate::replica::Replica;
 use crate::token::Partition;
 use crate::types::{Change, DEDUP_RETENTION, Edit, Seen};
@@ -77,7 +77,7 @@ impl SetFixture {
             partition: Partition::new(0),
             after: None,
             limit: 10,
-            quorum: QuorumOptions::default(),
+            quorum: QuorumSettings::default(),
             members: Some(MemberListing {
                 key: self.head.key().clone(),
                 round: CollectRound::default(),

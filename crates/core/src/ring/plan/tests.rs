@@ -1,19 +1,24 @@
 use super::*;
 use crate::identity::ClusterId;
-use crate::ring::{Member, Weight};
+use crate::ring::{Member, RegionId, Weight};
 use crate::token::PartitionCount;
 
 const FOUNDER: NodeId = NodeId::new(1);
 
 fn one_node(partitions: u32) -> Ring {
     let partitions = PartitionCount::new(partitions).expect("a power of two");
-    let member = Member { name: "n1".to_owned(), zone: "a".to_owned(), weight: Weight::DEFAULT };
+    let member = Member {
+        name: "n1".to_owned(),
+        zone: "a".to_owned(),
+        weight: Weight::DEFAULT,
+        region: RegionId::FIRST,
+    };
     Ring::bootstrap(ClusterId::new(1), partitions, 3, FOUNDER, member)
 }
 
 fn join(id: u64, zone: &str) -> Change {
     let (name, zone) = (format!("n{id}"), zone.to_owned());
-    let change = StagedChange::Join { name, zone, weight: Weight::DEFAULT };
+    let change = StagedChange::Join { name, zone, weight: Weight::DEFAULT, region: None };
     Change { node: NodeId::new(id), change }
 }
 
@@ -152,8 +157,12 @@ fn share_is_fraction_of_replicas_and_zero_after_removal() {
 /// Only a cancelling ring may have dead members: nodes refuse to decode any other.
 #[test]
 fn plan_removes_dead_owner_without_staged_removal() {
-    let member =
-        |name: &str| Member { name: name.into(), zone: String::new(), weight: Weight::DEFAULT };
+    let member = |name: &str| Member {
+        name: name.into(),
+        zone: String::new(),
+        weight: Weight::DEFAULT,
+        region: RegionId::FIRST,
+    };
     let (dead, live) = (NodeId::new(1), NodeId::new(2));
     let partitions = PartitionCount::new(4).expect("a power of two");
     let mut ring = Ring::bootstrap(ClusterId::new(1), partitions, 3, dead, member("n1"));

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::bounds::{check, check_minimal_moves};
 use crate::identity::{ClusterId, NodeId};
-use crate::ring::{Change, Member, Plan, Ring, StagedChange, WHOLE_RING, Weight, plan};
+use crate::ring::{Change, Member, Plan, RegionId, Ring, StagedChange, WHOLE_RING, Weight, plan};
 use crate::token::PartitionCount;
 
 /// An operator's next change. Members are identified by their index in the member list.
@@ -130,7 +130,12 @@ fn zone_name(zone: u8) -> String {
 }
 
 fn member(id: u64, zone: u8, weight: u32) -> Member {
-    Member { name: format!("n{id}"), zone: zone_name(zone), weight: weight_of(weight) }
+    Member {
+        name: format!("n{id}"),
+        zone: zone_name(zone),
+        weight: weight_of(weight),
+        region: RegionId::FIRST,
+    }
 }
 
 pub(super) fn join(node: NodeId, zone: u8, weight: u32) -> StagedChange {

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use super::{MoveReports, Transition};
 use crate::identity::NodeId;
-use crate::ring::{Cancellation, Member, Ring};
+use crate::ring::{Cancellation, Member, Region, Ring};
 use crate::token::Partition;
 
 /// Whether all new owners of a partition are dead, while an old owner is alive.
@@ -71,7 +71,10 @@ pub fn cancelling_ring(change: &Transition, reports: &MoveReports<'_>) -> Option
     for &partition in &unfinished {
         ring.table[partition.index()] = change.old_owners(partition).to_vec();
     }
-    let replicas = ring.table.iter().map(|owners| owners.len() as u8).fold(ring.replicas, u8::max);
+    let old_lists = change.from().region_rings().flat_map(|region| {
+        unfinished.iter().map(|partition| region.table[partition.index()].len() as u8)
+    });
+    let replicas = old_lists.fold(ring.replicas, u8::max);
     (ring.replica_history, ring.replicas) = (ring.history_with(replicas), replicas);
     // If most old owners are dead, only a new owner may have a strong key's last write. A recovery pulls it.
     let lost = unfinished.into_iter().filter(|&partition| {
@@ -80,6 +83,17 @@ pub fn cancelling_ring(change: &Transition, reports: &MoveReports<'_>) -> Option
     });
     ring.cancellation = Some(Cancellation { lost: lost.collect() });
     update_members(&mut ring, change.from(), reports.dead);
+    let (from, to) = (change.from(), change.to());
+    let departed =
+        from.regions.iter().filter(|region| to.region(region.id).is_none()).map(|region| {
+            let members = from.region(region.id).map_or(0, |part| part.members.len() as u64);
+            Region {
+                removals: region.removals.map(|count| count.saturating_add(members)),
+                ..region.clone()
+            }
+        });
+    ring.regions =
+        to.next_regions(to.regions.iter().cloned().chain(departed).collect(), &ring.members);
     Some(ring)
 }
 

@@ -11,7 +11,7 @@ const MIN_DURATION: Duration = Duration::from_secs(2);
 
 /// Estimates the duration of `moves`, if each replica has `replica_bytes` and each node transfers
 /// `bytes_per_second` in the background. The busiest node determines the result. A partition's owners in
-/// `old_ring` share the work of sending it.
+/// `old_ring` share the work of sending it: those in the receiver's region, if there are any.
 pub fn duration(
     moves: &[Move],
     old_ring: &Ring,
@@ -24,7 +24,12 @@ pub fn duration(
     let mut bytes_by_node: BTreeMap<NodeId, u64> = BTreeMap::new();
     for transfer in moves {
         *bytes_by_node.entry(transfer.to).or_default() += replica_bytes;
-        let sources = old_ring.table.get(transfer.partition.index()).map_or(&[][..], Vec::as_slice);
+        let region = transfer.from.and_then(|from| old_ring.region(old_ring.region_of(from)?));
+        let sources = region
+            .unwrap_or(old_ring)
+            .table
+            .get(transfer.partition.index())
+            .map_or(&[][..], Vec::as_slice);
         for &source in sources {
             *bytes_by_node.entry(source).or_default() += replica_bytes / sources.len() as u64;
         }
@@ -37,7 +42,7 @@ pub fn duration(
 mod tests {
     use super::*;
     use crate::identity::ClusterId;
-    use crate::ring::{Member, Weight};
+    use crate::ring::{Member, RegionId, Weight};
     use crate::token::{Partition, PartitionCount};
 
     const MIB: u64 = 1 << 20;
@@ -45,8 +50,12 @@ mod tests {
     /// A single-node ring with four partitions, and the moves that copy every partition to two more nodes.
     fn growing_from_one() -> (Ring, Vec<Move>) {
         let partitions = PartitionCount::new(4).expect("a power of two");
-        let member =
-            Member { name: "n1".to_owned(), zone: "z".to_owned(), weight: Weight::DEFAULT };
+        let member = Member {
+            name: "n1".to_owned(),
+            zone: "z".to_owned(),
+            weight: Weight::DEFAULT,
+            region: RegionId::FIRST,
+        };
         let ring = Ring::bootstrap(ClusterId::new(1), partitions, 3, NodeId::new(1), member);
         let moves_to = |node| {
             let partitions = (0..4).map(Partition::new);

@@ -107,7 +107,14 @@ impl Call {
 
 fn replica_counts(view: &View, key: &ObjectKey) -> ReplicaCounts {
     let (n, quorum) = (owner_count(view, key), majority(view, key));
-    ReplicaCounts { primaries: quorum, fallbacks: 0, durable: quorum, configured: n, existing: n }
+    ReplicaCounts {
+        regions: 0,
+        primaries: quorum,
+        fallbacks: 0,
+        durable: quorum,
+        configured: n,
+        existing: n,
+    }
 }
 
 fn seal_version(key: &ObjectKey, version: u64, cx: &StepContext<'_>) -> SealedContext {

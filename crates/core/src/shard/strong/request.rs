@@ -10,7 +10,7 @@ use crate::protocol::message::RequestId;
 use crate::protocol::request::{
     ClientRequestId, NewValue, PutRequest, RequestError, StrongRequest,
 };
-use crate::quorum::QuorumOptions;
+use crate::quorum::QuorumSettings;
 use crate::strong::{Change, Condition, Work, Write};
 use crate::time::WallTime;
 use crate::types::TypeError;
@@ -71,7 +71,7 @@ impl ParsedRequest {
 
     pub(in crate::shard) fn get(
         key: ObjectKey,
-        quorum: &QuorumOptions,
+        quorum: &QuorumSettings,
     ) -> Result<Self, RequestError> {
         check_no_quorum(quorum)?;
         let request = StrongRequest { key, work: Work::Read, context: None };
@@ -99,7 +99,7 @@ impl ParsedRequest {
 
     pub(in crate::shard) fn delete(
         key: ObjectKey,
-        quorum: &QuorumOptions,
+        quorum: &QuorumSettings,
         now: WallTime,
     ) -> Result<Self, RequestError> {
         check_no_quorum(quorum)?;
@@ -109,8 +109,8 @@ impl ParsedRequest {
 }
 
 /// Rejects explicit quorum options, since strong keys always use a majority.
-fn check_no_quorum(quorum: &QuorumOptions) -> Result<(), RequestError> {
-    if *quorum == QuorumOptions::default() { Ok(()) } else { Err(RequestError::MajorityOnly) }
+fn check_no_quorum(quorum: &QuorumSettings) -> Result<(), RequestError> {
+    if *quorum == QuorumSettings::default() { Ok(()) } else { Err(RequestError::MajorityOnly) }
 }
 
 /// Turns the context of a write into a condition.

@@ -263,7 +263,7 @@ fn next_proposer(key: &ObjectKey, tried: &[NodeId], cx: &StepContext<'_>) -> Opt
     let healthy =
         owners().filter(|&node| is_healthy(node) || node == me && has_data && reaches_majority());
     let local = std::iter::once(me).filter(|_| reaches_majority());
-    let fallbacks = ring.fallbacks(partition, ring.replicas).iter().copied();
+    let fallbacks = ring.fallbacks(view.region, partition, ring.replicas).iter().copied();
     let relays = owners().chain(fallbacks);
     let relays = relays.filter(|&node| peers.is_connected(node) && is_responsive(node, cx));
     let holders = legacy_holders(view, key);
@@ -292,7 +292,9 @@ fn local_majority(call: &Call, cx: &StepContext<'_>) -> Majority {
 fn legacy_holders<'a>(view: &'a View, key: &ObjectKey) -> Option<&'a [NodeId]> {
     let (fixed, partition) = (view.bucket(key.bucket()).fixed, partition_of(view, key));
     let ring = view.placement(view.ring.as_ref()?, partition, None).read_ring;
-    let primaries = ring.primaries(partition, fixed.n);
+    // When a second region joined, all owners pulled the legacy objects.
+    let [region] = &ring.regions[..] else { return None };
+    let primaries = ring.primaries(region.id, partition, fixed.n);
     let is_partial = primaries.len() < ring.table[partition.index()].len();
     (is_partial && fixed.conflicts == ConflictRule::Siblings).then_some(primaries)
 }

@@ -12,7 +12,7 @@ use crate::protocol::request::{
     ClientRequest, ClientRequestId, NewValue, Operation, Precedence, PutRequest, RequestError,
     Response,
 };
-use crate::quorum::QuorumOptions;
+use crate::quorum::QuorumSettings;
 use crate::repair::exchange::tests::world::{node, object};
 use crate::ring::RingVersion;
 use crate::time::Deadline;
@@ -27,7 +27,7 @@ fn cold_node() -> SingleNode {
 }
 
 fn put() -> Box<PutRequest> {
-    let (value, quorum) = (NewValue::Tombstone, QuorumOptions::default());
+    let (value, quorum) = (NewValue::Tombstone, QuorumSettings::default());
     Box::new(PutRequest {
         key: object("key"),
         context: None,
@@ -43,7 +43,7 @@ fn request(node: &mut SingleNode, id: u64, operation: Operation) -> Vec<Effect> 
 }
 
 fn get() -> Operation {
-    Operation::Get { key: object("key"), quorum: QuorumOptions::default(), with_context: false }
+    Operation::Get { key: object("key"), quorum: QuorumSettings::default(), with_context: false }
 }
 
 fn warmed(effects: &[Effect]) -> Input {

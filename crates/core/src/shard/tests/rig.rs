@@ -25,7 +25,7 @@ use crate::protocol::request::{
     ReplicaCounts, Response, StrongOutcome,
 };
 use crate::protocol::status::OwnCopy;
-use crate::quorum::{QuorumMode, QuorumOptions};
+use crate::quorum::{QuorumMode, QuorumSettings};
 use crate::ring::Ring;
 use crate::ring::tests::single_partition_ring;
 use crate::ring::transfer::{MoveLevel, Transition};
@@ -552,7 +552,7 @@ fn parse_link(link: &str) -> (NodeId, NodeId) {
     (node(from), node(to))
 }
 
-fn quorum(options: &[&str]) -> QuorumOptions {
+fn quorum(options: &[&str]) -> QuorumSettings {
     const KNOWN_OPTIONS: [&str; 7] = ["r=", "pr=", "w=", "pw=", "dw=", "ctx=", "ttl="];
     let settings = options.split(|option| *option == "as").next().unwrap_or_default();
     for option in settings {
@@ -564,7 +564,7 @@ fn quorum(options: &[&str]) -> QuorumOptions {
         let value = options.iter().find_map(|o| o.strip_prefix(name)?.strip_prefix('='));
         value.map(|value| value.parse().expect("a level"))
     };
-    QuorumOptions {
+    QuorumSettings {
         r: level("r"),
         pr: level("pr"),
         w: level("w"),
@@ -572,6 +572,7 @@ fn quorum(options: &[&str]) -> QuorumOptions {
         dw: level("dw"),
         node_confirms: None,
         mode: options.contains(&"strict").then_some(QuorumMode::Strict),
+        region_confirms: None,
     }
 }
 

@@ -9,7 +9,7 @@ use super::*;
 use crate::driver::Disk;
 use crate::identity::{ClusterId, NodeId};
 use crate::ring::transfer::{Epoch, MoveLevel, MoveReport, MoveReports, Transition};
-use crate::ring::{Member, Ring, RingVersion, Weight};
+use crate::ring::{Member, RegionId, Ring, RingVersion, Weight};
 use crate::token::{Partition, PartitionCount};
 
 const PARTITION: Partition = Partition::new(0);
@@ -20,8 +20,12 @@ fn node(number: u64) -> NodeId {
 
 /// A ring of one partition with these owners.
 fn ring(version: u64, owners: &[u64]) -> Arc<Ring> {
-    let member =
-        |n: &u64| Member { name: format!("n{n}"), zone: String::new(), weight: Weight::DEFAULT };
+    let member = |n: &u64| Member {
+        name: format!("n{n}"),
+        zone: String::new(),
+        weight: Weight::DEFAULT,
+        region: RegionId::FIRST,
+    };
     let partitions = PartitionCount::new(1).expect("a power of two");
     let mut ring = Ring::bootstrap(ClusterId::new(7), partitions, 3, node(0), member(&0));
     ring.version = RingVersion(version);

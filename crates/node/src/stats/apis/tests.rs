@@ -3,7 +3,7 @@ use stator_core::identity::ActorId;
 use stator_core::object::context::Context;
 use stator_core::object::{ConflictRule, Content, Metadata, ObjectDigest, Sibling, Value};
 use stator_core::protocol::request::{GetResponse, ReplicaCounts};
-use stator_core::quorum::QuorumOptions;
+use stator_core::quorum::QuorumSettings;
 use stator_core::time::Stamp;
 use stator_core::version::Dot;
 
@@ -113,6 +113,6 @@ fn counters_are_per_api() {
         stats_for(Api::Http).requests.iter().map(|kind| kind.micros.count()).sum();
     assert_eq!(http_requests, 0);
     let get =
-        Operation::Get { key: key("k"), quorum: QuorumOptions::default(), with_context: true };
+        Operation::Get { key: key("k"), quorum: QuorumSettings::default(), with_context: true };
     assert_eq!(OperationKind::from_operation(&get), OperationKind::Get);
 }

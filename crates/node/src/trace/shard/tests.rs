@@ -5,7 +5,7 @@ use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::mark::Mark;
 use stator_core::protocol::message::AckMode;
 use stator_core::protocol::request::{ClientRequest, Operation};
-use stator_core::quorum::QuorumOptions;
+use stator_core::quorum::QuorumSettings;
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::Epoch;
 
@@ -70,7 +70,7 @@ fn ack(request: RequestId, stage: AckStage) -> ShardMessage {
 
 fn get(client: u64) -> Input {
     let operation =
-        Operation::Get { key: key("milk"), quorum: QuorumOptions::default(), with_context: true };
+        Operation::Get { key: key("milk"), quorum: QuorumSettings::default(), with_context: true };
     let deadline = Deadline::after(Instant::default(), Duration::from_secs(1));
     Input::Client(ClientRequest { id: ClientRequestId(client), operation, deadline })
 }

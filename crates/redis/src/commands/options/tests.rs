@@ -10,11 +10,11 @@ fn parse(args: &str, allowed: &[&'static str]) -> Result<Options, Failure> {
 fn options_parse_in_any_case_and_order() {
     let options =
         parse("dw 1 W quorum Quorum STRICT timeout 50 TTL 60", PUT_OPTIONS).expect("valid options");
-    let quorum = QuorumOptions {
+    let quorum = QuorumSettings {
         w: Some(Level::Quorum),
         dw: Some(Level::Count(1)),
         mode: Some(QuorumMode::Strict),
-        ..QuorumOptions::default()
+        ..QuorumSettings::default()
     };
     assert_eq!(options.quorum, quorum);
     assert_eq!(options.timeout, Some(Duration::from_millis(50)));

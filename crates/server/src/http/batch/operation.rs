@@ -71,6 +71,7 @@ pub(in crate::http) struct Written<'a> {
     pw: Option<Amount>,
     dw: Option<Amount>,
     node_confirms: Option<Amount>,
+    region_confirms: Option<Amount>,
     /// `sloppy` or `strict`.
     quorum: Option<String>,
     /// The time limit: milliseconds, or a time such as `2s`; at most 10 s.
@@ -308,6 +309,7 @@ impl Written<'_> {
             ("pw", self.pw),
             ("dw", self.dw),
             ("node_confirms", self.node_confirms),
+            ("region_confirms", self.region_confirms),
         ];
         let mut params: Vec<_> = levels
             .into_iter()

@@ -10,7 +10,7 @@ use stator_core::bucket::{BucketFact, BucketProperties, MutableProperties, Prope
 use stator_core::lifecycle::Lifecycles;
 use stator_core::object::{BucketName, ConflictRule};
 use stator_core::quorum::{
-    ImpossibleQuorum, Level, QuorumMode, QuorumOptions, ReadQuorum, ReplicaCount, WriteQuorum,
+    ImpossibleQuorum, Level, QuorumMode, QuorumSettings, ReadQuorum, ReplicaCount, WriteQuorum,
 };
 
 use crate::http::problem::{Problem, kind};
@@ -25,6 +25,7 @@ const PROPERTIES: &[&str] = &[
     "pr",
     "pw",
     "node_confirms",
+    "region_confirms",
     "quorum",
     "conflicts",
     "ttl",
@@ -54,6 +55,9 @@ pub(in crate::http) struct Document {
     pr: Option<LevelDocument>,
     pw: Option<LevelDocument>,
     node_confirms: Option<LevelDocument>,
+    /// The regions in which a write needs its quorum; absent for the default, 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    region_confirms: Option<LevelDocument>,
     /// `sloppy` or `strict`.
     quorum: &'static str,
     /// `siblings` or `lww`; fixed when the bucket is created.
@@ -98,7 +102,7 @@ pub(super) fn document(
     let n = properties.fixed.n;
     let configured = properties.mutable.quorum;
     let count = ReplicaCount { configured: n, existing: n };
-    let unset = QuorumOptions::default();
+    let unset = QuorumSettings::default();
     let read = ReadQuorum::resolve(count, &unset, &configured).ok();
     let write = WriteQuorum::resolve(count, &unset, &configured).ok();
     Document {
@@ -110,6 +114,7 @@ pub(super) fn document(
         pr: level(configured.pr, read.map(ReadQuorum::pr)),
         pw: level(configured.pw, write.map(WriteQuorum::pw)),
         node_confirms: level(configured.node_confirms, write.map(WriteQuorum::node_confirms)),
+        region_confirms: level(configured.region_confirms, None),
         quorum: mode_name(configured.mode.unwrap_or_default()),
         conflicts: properties.fixed.conflicts.name(),
         ttl: properties.mutable.ttl.map(|ttl| ttl.as_secs()),
@@ -274,21 +279,22 @@ impl PropertyChanges {
     }
 }
 
-fn validate_quorum(n: u8, quorum: &QuorumOptions) -> Result<(), ImpossibleQuorum> {
+fn validate_quorum(n: u8, quorum: &QuorumSettings) -> Result<(), ImpossibleQuorum> {
     let count = ReplicaCount { configured: n, existing: n };
-    let unset = QuorumOptions::default();
+    let unset = QuorumSettings::default();
     ReadQuorum::resolve(count, quorum, &unset)?;
     WriteQuorum::resolve(count, quorum, &unset)?;
     Ok(())
 }
 
-fn level_mut<'a>(quorum: &'a mut QuorumOptions, name: &str) -> &'a mut Option<Level> {
+fn level_mut<'a>(quorum: &'a mut QuorumSettings, name: &str) -> &'a mut Option<Level> {
     match name {
         "r" => &mut quorum.r,
         "pr" => &mut quorum.pr,
         "w" => &mut quorum.w,
         "pw" => &mut quorum.pw,
         "dw" => &mut quorum.dw,
+        "region_confirms" => &mut quorum.region_confirms,
         _ => &mut quorum.node_confirms,
     }
 }

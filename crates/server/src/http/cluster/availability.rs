@@ -13,6 +13,7 @@ use stator_core::token::Partition;
 use super::status;
 use crate::http::api_state::ApiState;
 use crate::http::{node, path};
+use crate::regions;
 
 /// A member, with its own report and the ids of its silent peers if it could be queried.
 type MemberReport<'a> = (&'a MemberStatus, Option<(&'a NodeDocument, &'a [String])>);
@@ -62,11 +63,19 @@ pub(in crate::http) fn document(
             .filter(|id| !silent.is_empty() && silent.contains(&id.to_string()))
             .collect()
     };
-    let unreachable_sets: BTreeSet<_> =
-        running().map(silent_peers).chain([&[][..]]).map(ids).collect();
-    let coordinators: Vec<_> = unreachable_sets
+    let mut origins: BTreeSet<_> = running()
+        .map(|report| {
+            (ring.region_of(report.0.id).unwrap_or(view.region), ids(silent_peers(report)))
+        })
+        .chain([(view.region, BTreeSet::new())])
+        .collect();
+    origins.retain(|&(region, _)| view.is_in_service(region));
+    let views: Vec<View> =
+        origins.iter().map(|&(region, _)| View { region, ..view.clone() }).collect();
+    let coordinators: Vec<_> = origins
         .into_iter()
-        .map(|unreachable| Availability {
+        .zip(&views)
+        .map(|((_, unreachable), view)| Availability {
             view,
             unreadable: unreadable.clone(),
             full: full.clone(),
@@ -74,8 +83,9 @@ pub(in crate::http) fn document(
         })
         .collect();
     let count_failing = |works: &dyn Fn(&Availability<'_>, Partition) -> bool| {
-        let fails =
-            |&partition: &Partition| !coordinators.iter().all(|node| works(node, partition));
+        let fails = |&partition: &Partition| {
+            coordinators.is_empty() || !coordinators.iter().all(|node| works(node, partition))
+        };
         ring.partitions.all().filter(fails).count() as u32
     };
     let failures = |bucket: &BucketName| {
@@ -115,6 +125,9 @@ pub(in crate::http) fn document(
     let unqueried =
         running().filter(|(_, report)| report.is_none()).take(AvailabilityDocument::MAX_NAMED);
     document.unqueried = unqueried.map(|(member, _)| member.name.clone()).collect();
+    if ring.has_several_regions() {
+        document.regions = regions::documents(view, members.iter().map(|(member, _)| *member));
+    }
     Some(document)
 }
 

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use stator_client::human::name_list;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminRequest, ClusterStatus, MemberState, MemberStatus};
-use stator_core::ring::{MAX_REPLICAS, StagedChange, WHOLE_RING, Weight};
+use stator_core::ring::{MAX_REPLICAS, Region, StagedChange, WHOLE_RING, Weight};
 
 use crate::http::problem::{Problem, kind};
 
@@ -21,6 +21,7 @@ const KINDS: &[(&str, &[&str])] = &[
     ("zone", &["node", "zone"]),
     ("replicas", &["replicas"]),
     ("rebalance", &[]),
+    ("rename-region", &["region"]),
 ];
 
 /// Parses a single change, or a `changes` list, into staging requests.
@@ -65,6 +66,9 @@ fn parse_change(
         let version = cluster.ring.as_ref().map(|ring| ring.version).unwrap_or_default();
         let change = match *kind {
             "replicas" => StagedChange::Replicas(parse_replicas(document)?),
+            "rename-region" => {
+                StagedChange::RenameRegion(string_field(document, "region")?.to_owned(), version)
+            }
             _ => StagedChange::Rebalance(version),
         };
         return Ok(AdminRequest::Stage { node: WHOLE_RING, change });
@@ -73,7 +77,7 @@ fn parse_change(
     let prefer = if *kind == "join" { Prefer::Joining } else { Prefer::Members };
     let node = find_node(cluster, name_or_id, prefer)?;
     let change = match *kind {
-        "join" => parse_join(document, node)?,
+        "join" => parse_join(document, node, cluster)?,
         "leave" => StagedChange::Leave,
         "replace" => {
             let field = if document.contains_key("by") { "by" } else { "with" };
@@ -105,12 +109,20 @@ pub(super) fn parse_give_up(document: &Map<String, Value>) -> Result<BTreeSet<St
 }
 
 /// Parses a join. The zone and weight default to those that the node advertises.
-fn parse_join(document: &Map<String, Value>, node: &MemberStatus) -> Result<StagedChange, Problem> {
+fn parse_join(
+    document: &Map<String, Value>,
+    node: &MemberStatus,
+    cluster: &ClusterStatus,
+) -> Result<StagedChange, Problem> {
     let zone =
         if document.contains_key("zone") { string_field(document, "zone")? } else { &node.zone };
     let weight =
         if document.contains_key("weight") { parse_weight(document)? } else { node.weight };
-    Ok(StagedChange::Join { name: node.name.clone(), zone: zone.to_owned(), weight })
+    // Older members don't know the field, so it is left out while the cluster has only the default region.
+    let uses_regions = cluster.ring.as_ref().is_some_and(|ring| ring.uses_regions());
+    let region = Some(node.region.clone())
+        .filter(|name| !name.is_empty() && (uses_regions || name != Region::DEFAULT_NAME));
+    Ok(StagedChange::Join { name: node.name.clone(), zone: zone.to_owned(), region, weight })
 }
 
 fn string_field<'a>(document: &'a Map<String, Value>, name: &str) -> Result<&'a str, Problem> {

@@ -14,12 +14,13 @@ use crate::http::problem::{HandlerResult, Intent, Problem};
 use crate::http::query::{ADMIN_TIMEOUT, QueryParams};
 use crate::http::{json, node};
 use crate::member_state::state_name;
+use crate::regions::local_members;
 
 /// The members of the cluster.
 #[derive(Clone, Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Members))]
 pub(in crate::http) struct Document {
-    /// The members by name, and nodes that want to join.
+    /// The members by name, and nodes that want to join. Only those in this node's region, unless `region=all`.
     members: Vec<Place>,
     /// The cluster's id; null if the node knows no ring.
     cluster: Option<String>,
@@ -36,6 +37,8 @@ struct Place {
     name: String,
     /// Its id.
     id: String,
+    /// Its region.
+    region: String,
     /// `up`, `down`, `joining`, `leaving` or `removed`.
     state: String,
     /// Its address for peers and native clients.
@@ -51,6 +54,7 @@ impl From<&MemberStatus> for Place {
         Self {
             name: member.name.clone(),
             id: member.id.to_string(),
+            region: member.region.clone(),
             state: state_name(member.state).to_owned(),
             address: member.addresses.peer.clone(),
             http: member.addresses.http.clone(),
@@ -62,7 +66,10 @@ impl From<&MemberStatus> for Place {
 /// `GET /v1/members`.
 pub(in crate::http) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
     super::require_method(&request, &[Method::GET, Method::HEAD], "GET, HEAD")?;
-    let params = QueryParams::parse(Target::from_request(&request).query, &["timeout", "repairs"])?;
+    let params = QueryParams::parse(
+        Target::from_request(&request).query,
+        &["timeout", "repairs", "region"],
+    )?;
     let timeout = params.timeout(ADMIN_TIMEOUT)?;
     // Bypass access control: the full status needs a permission, but this subset doesn't.
     let status = api.unguarded.admin(AdminRequest::Status, timeout).await;
@@ -70,11 +77,13 @@ pub(in crate::http) async fn handle(api: SharedApi, request: Request) -> Handler
         return Err(Problem::unexpected_response(Intent::Read));
     };
     let repairs = if params.flag("repairs")? { Some(repairs(&api, &status).await) } else { None };
-    let document = Document {
-        repairs,
-        members: status.members.iter().map(Place::from).collect(),
-        cluster: status.ring.map(|ring| ring.cluster.to_string()),
+    let members = if params.all_regions()? {
+        status.members.iter().map(Place::from).collect()
+    } else {
+        local_members(&api.backend.view(), &status.members).map(Place::from).collect()
     };
+    let document =
+        Document { repairs, members, cluster: status.ring.map(|ring| ring.cluster.to_string()) };
     Ok(json::response(StatusCode::OK, &document))
 }
 

@@ -35,11 +35,11 @@ pub(in crate::http) struct Document {
 #[derive(Clone, Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = StagedChange))]
 pub(super) struct Staged {
-    /// `join`, `leave`, `remove-dead`, `replace`, `weight`, `zone`, `replicas` or `rebalance`.
+    /// `join`, `leave`, `remove-dead`, `replace`, `weight`, `zone`, `replicas`, `rebalance` or `rename-region`.
     kind: &'static str,
-    /// The name of the node that changes; empty for `replicas` and `rebalance`.
+    /// The name of the node that changes; empty if the change concerns the whole ring.
     node: String,
-    /// Its id; empty for `replicas` and `rebalance`.
+    /// Its id; empty if the change concerns the whole ring.
     id: String,
     /// `replicas`: the new number of replicas.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -47,6 +47,9 @@ pub(super) struct Staged {
     /// `join` and `zone`: the node's zone.
     #[serde(skip_serializing_if = "Option::is_none")]
     zone: Option<String>,
+    /// `join`: the node's region, if it has named one. `rename-region`: the new name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    region: Option<String>,
     /// `join` and `weight`: the node's capacity relative to others.
     #[serde(skip_serializing_if = "Option::is_none")]
     weight: Option<u32>,
@@ -125,15 +128,17 @@ fn change_document(plan: &Plan, view: &View, change: &Change) -> Staged {
         id: node.map(|node| node.to_string()).unwrap_or_default(),
         replicas: None,
         zone: None,
+        region: None,
         weight: None,
         with: None,
         give_up: is_departure(&change.change) && plan.give_up.contains(&change.node),
     };
     match &change.change {
-        StagedChange::Join { name, zone, weight } => Staged {
+        StagedChange::Join { name, zone, region, weight } => Staged {
             kind: "join",
             node: name.clone(),
             zone: Some(zone.clone()),
+            region: region.clone(),
             weight: Some(weight.get()),
             ..base
         },
@@ -150,6 +155,9 @@ fn change_document(plan: &Plan, view: &View, change: &Change) -> Staged {
             Staged { kind: "replicas", replicas: Some(*replicas), ..base }
         }
         StagedChange::Rebalance(_) => Staged { kind: "rebalance", ..base },
+        StagedChange::RenameRegion(name, _) => {
+            Staged { kind: "rename-region", region: Some(name.clone()), ..base }
+        }
     }
 }
 

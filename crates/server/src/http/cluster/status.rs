@@ -3,7 +3,7 @@
 use serde::Serialize;
 use stator_client::{
     AvailabilityDocument, ClusterDocument, EnduresDocument, LossesDocument, MemberDocument,
-    TransitionDocument,
+    RegionDocument, TransitionDocument,
 };
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{ChangeStatus, ClusterStatus, MemberStatus};
@@ -13,6 +13,7 @@ use stator_core::ring::view::View;
 
 use crate::fault_tolerance::FaultTolerance;
 use crate::member_state::state_name;
+use crate::regions;
 
 /// Status that is local to the queried node.
 pub(in crate::http) struct LocalStatus {
@@ -51,6 +52,8 @@ pub(in crate::http) struct Document {
     cancelled_version: Option<u64>,
     /// Members, nodes that want to join, and nodes that are leaving, sorted by name.
     members: Vec<Member>,
+    /// The regions, oldest first.
+    regions: Vec<RegionDocument>,
     /// The losses that the cluster can survive; null if the node knows no ring.
     endures: Option<EnduresDocument>,
     /// The change of the ring that is under way; null if there is none.
@@ -69,22 +72,26 @@ struct Member {
     member: MemberDocument,
     /// The address of its Redis API; empty if it has none.
     resp: String,
+    /// Its region.
+    region: String,
 }
 
 impl Document {
     /// Builds the response to `GET /v1/cluster`.
-    pub(in crate::http) fn new(status: &ClusterStatus, local: &LocalStatus) -> Self {
+    pub(in crate::http) fn new(status: &ClusterStatus, local: &LocalStatus, view: &View) -> Self {
         let cluster = document(status, local);
         let cancelling_ring = status.ring.as_ref().filter(|ring| ring.cancellation.is_some());
         let with_resp = |(member, status): (_, &MemberStatus)| Member {
             member,
             resp: status.addresses.resp.clone(),
+            region: status.region.clone(),
         };
         Self {
             ring_version: cluster.ring_version,
             forced_versions: cluster.forced_versions,
             cancelled_version: cancelling_ring.map(|ring| ring.version.0.saturating_sub(1)),
             members: cluster.members.into_iter().zip(&status.members).map(with_resp).collect(),
+            regions: regions::documents(view, status.members.iter()),
             endures: cluster.endures,
             transition: cluster.transition,
             availability: None,

@@ -138,8 +138,9 @@ fn describe_change(cluster: &ClusterStatus, plan: &Plan, change: &Change) -> Str
     };
     let node = name(change.node);
     match &change.change {
-        StagedChange::Join { zone, weight, .. } => {
-            format!("{node} joins, zone {zone}, weight {}", weight.get())
+        StagedChange::Join { zone, region, weight, .. } => {
+            let region = region.as_ref().map(|name| format!(" region {name}")).unwrap_or_default();
+            format!("{node} joins{region}, zone {zone}, weight {}", weight.get())
         }
         StagedChange::Leave => format!("{node} hands its partitions over and leaves"),
         StagedChange::RemoveDead => format!("{node} is dead and is removed from the ring"),
@@ -148,6 +149,7 @@ fn describe_change(cluster: &ClusterStatus, plan: &Plan, change: &Change) -> Str
         StagedChange::Zone(zone) => format!("{node} moves to zone {zone}"),
         StagedChange::Replicas(replicas) => format!("The number of replicas becomes {replicas}"),
         StagedChange::Rebalance(_) => "The ring is rebalanced".to_owned(),
+        StagedChange::RenameRegion(name, _) => format!("The region is renamed to {name}"),
     }
 }
 

@@ -61,8 +61,13 @@ pub(super) async fn content(api: &ApiState, params: &NodesParams) -> Result<Cont
         } @else if is_large(members.len()) {
             section class="panel zones" { (capacity::table(&survey)) }
         }
-        div class="cards" {
-            @for node in nodes { (card(api, &survey, &members, node)) }
+        @for region in nodes.chunk_by(|a, b| a.member.region == b.member.region) {
+            @if members.iter().any(|member| member.region != region[0].member.region) {
+                h2 { "Region " (region[0].member.region) }
+            }
+            div class="cards" {
+                @for node in region { (card(api, &survey, &members, node)) }
+            }
         }
         p class="quiet" {
             "State, phi and silence are as seen by " (api.backend.name()) "; each node reports \

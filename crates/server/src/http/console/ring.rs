@@ -177,7 +177,9 @@ async fn partition_panel(
         None => Err("the node is unknown".to_owned()),
     });
     let reports = join_all(requests).await;
-    let fallbacks = ring.fallbacks(partition, ring.replicas);
+    let fallbacks =
+        ring.regions.iter().flat_map(|region| ring.fallbacks(region.id, partition, ring.replicas));
+    let fallbacks: Vec<NodeId> = fallbacks.copied().collect();
     html! {
         section class="panel" {
             h2 { "Partition " (partition.get()) " " (agreement_badge(&reports)) }

@@ -34,10 +34,12 @@ const STALENESS_TIMEOUT: Duration = Duration::from_millis(700);
 /// The timeout for fetching the staged changes. It is short because they only refine the health advice.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Returns this node's view of the cluster, with members sorted by name in natural order.
+/// Returns this node's view of the cluster, with members sorted by region, and by name in natural order.
 pub(super) async fn cluster(api: &ApiState) -> Result<ClusterStatus, Problem> {
     let mut cluster = peer::cluster(api).await?;
-    cluster.members.sort_by(|a, b| natural_order(&a.name, &b.name));
+    cluster
+        .members
+        .sort_by(|a, b| a.region.cmp(&b.region).then_with(|| natural_order(&a.name, &b.name)));
     Ok(cluster)
 }
 
@@ -51,7 +53,13 @@ pub(super) async fn all(api: &ApiState) -> Result<Arc<Survey>, Problem> {
     let shards = api.backend.inspect().await.total;
     let local = status::LocalStatus::new(&api.backend.view(), &shards);
     let cluster = status::document(&status, &local);
-    let members = status.members;
+    let mut members = status.members;
+    if status.ring.is_some_and(|ring| ring.has_several_regions()) {
+        // Two regions may use the same names for zones.
+        for member in &mut members {
+            member.zone = format!("{}/{}", member.region, member.zone);
+        }
+    }
     let departing = departing(api, &members).await;
     api.console
         .retain_clients(|address| members.iter().any(|member| member.addresses.http == address));

@@ -5,7 +5,7 @@ use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::status::{
     HintStats, LastComparison, PartitionStatus, ScrubStats, ShardStatus,
 };
-use stator_core::ring::{Member, Ring, RingVersion, Weight};
+use stator_core::ring::{Member, RegionId, Ring, RingVersion, Weight};
 use stator_core::time::WallTime;
 use stator_core::token::{Partition, PartitionCount};
 
@@ -60,11 +60,17 @@ fn member(id: u64, name: &str, state: MemberState) -> MemberStatus {
         share: 0.5,
         ring: RingVersion(1),
         silent_for: None,
+        region: "default".to_owned(),
     }
 }
 
 fn cluster(state: MemberState, change: Option<ChangeStatus>) -> ClusterStatus {
-    let founder = Member { name: "n1".to_owned(), zone: "z".to_owned(), weight: Weight::DEFAULT };
+    let founder = Member {
+        name: "n1".to_owned(),
+        zone: "z".to_owned(),
+        weight: Weight::DEFAULT,
+        region: RegionId::FIRST,
+    };
     let partitions = PartitionCount::new(4).expect("a power of two");
     let ring = Ring::bootstrap(ClusterId::new(1), partitions, 3, NodeId::new(1), founder);
     let members = vec![member(1, "n1", MemberState::Up), member(2, "n2", state)];

@@ -110,6 +110,9 @@ pub(in crate::http) struct Replicas {
     /// The number of replicas that the bucket should have, if the ring has fewer nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     wanted: Option<u8>,
+    /// Writes, if the cluster has several regions: those in which the write has reached its quorum.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    regions: Option<u8>,
 }
 
 impl Replicas {
@@ -124,6 +127,7 @@ impl Replicas {
             durable: is_write.then_some(counts.durable),
             n: is_small_ring.then_some(counts.existing),
             wanted: is_small_ring.then_some(counts.configured),
+            regions: (is_write && counts.regions > 0).then_some(counts.regions),
         }
     }
 }
@@ -138,6 +142,7 @@ impl fmt::Display for Replicas {
             ("durable", self.durable),
             ("n", self.n),
             ("wanted", self.wanted),
+            ("regions", self.regions),
         ];
         let present = fields.iter().filter_map(|(name, value)| value.map(|count| (name, count)));
         for (index, (name, count)) in present.enumerate() {

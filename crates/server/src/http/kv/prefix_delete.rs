@@ -18,7 +18,7 @@ use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::query::{DbOptions, QueryParams};
 
 pub(in crate::http) const PARAMS: &[&str] =
-    &[PREFIX, "r", "pr", "w", "pw", "dw", "node_confirms", "quorum", "timeout"];
+    &[PREFIX, "r", "pr", "w", "pw", "dw", "node_confirms", "region_confirms", "quorum", "timeout"];
 
 /// The maximum number of concurrent deletes.
 const BATCH_SIZE: usize = 32;

@@ -4,7 +4,7 @@ use axum::extract::Request;
 use bytes::Bytes;
 use http::HeaderMap;
 use stator_core::object::{ObjectKey, Value};
-use stator_core::quorum::QuorumOptions;
+use stator_core::quorum::QuorumSettings;
 use stator_db::{Expiry, Mutation};
 
 use super::strong::Conditions;
@@ -57,7 +57,7 @@ pub(super) async fn delete(
     let mut options = params.db_options()?;
     if key.bucket().is_strong() {
         // Released versions accept quorums here, and use a majority anyway.
-        options.quorum = QuorumOptions::default();
+        options.quorum = QuorumSettings::default();
     }
     let db = api.db(options);
     respond(db.write(key, Mutation::Delete, guard).await.map_err(Problem::from_write)?, false)

@@ -6,7 +6,7 @@ use std::fmt;
 use stator_core::identity::NodeId;
 use stator_core::protocol::status::{HintStats, PartitionStatus};
 use stator_core::protocol::stored::StorageUsage;
-use stator_core::time::WallTime;
+use stator_core::time::{Instant, WallTime};
 
 use super::page::{MetricsPage, flag, label, seconds};
 use super::snapshot::MetricsSnapshot;
@@ -16,6 +16,7 @@ use crate::http::node;
 pub(super) fn write(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
     hints(snapshot, page)?;
     exchanges(snapshot, page)?;
+    regions(snapshot, page)?;
     partitions(snapshot, page)?;
     ages(snapshot, page)?;
     collection(snapshot, page)?;
@@ -108,6 +109,24 @@ fn by_owner(snapshot: &MetricsSnapshot) -> BTreeMap<String, HintStats> {
 
 pub(super) fn name_of(snapshot: &MetricsSnapshot, node: NodeId) -> String {
     node::name_of(&snapshot.view, node)
+}
+
+fn regions(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
+    let name = |id| snapshot.view.ring.as_ref()?.region_name(id);
+    let regions = snapshot.node_status.total.regions.iter();
+    let regions = regions.filter_map(|(&id, status)| Some((label("region", name(id)?), status)));
+    page.counters(
+        "stator_region_undelivered",
+        "Copies of writes that did not reach another region directly, and were left to exchanges.",
+        regions.clone().map(|(region, status)| (region, status.undelivered as f64)),
+    )?;
+    let now = Instant::default().after(snapshot.stats.uptime);
+    page.gauges(
+        "stator_region_compared_age_seconds",
+        "The longest time since a replica here and one in the other region were known to be in sync. The \
+         maximum over all nodes bounds the age of the writes that a lost region takes along.",
+        regions.filter_map(|(region, status)| Some((region, now.since(status.compared_at?).as_secs_f64()))),
+    )
 }
 
 fn exchanges(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {

@@ -20,8 +20,8 @@ mod users;
 use serde::Serialize;
 use serde_json::ser::{PrettyFormatter, Serializer};
 use stator_client::{
-    HistoryDocument, LocateDocument, ReplicaDocument, RescueResponse, StoredBucketsDocument,
-    StoredLevelDocument, StoredPartReport, UserChanges, UserDocument, UsersDocument,
+    HistoryDocument, ReplicaDocument, RescueResponse, StoredBucketsDocument, StoredLevelDocument,
+    StoredPartReport, UserChanges, UserDocument, UsersDocument,
 };
 use utoipa::ToSchema;
 use utoipa::openapi::path::Paths;
@@ -137,7 +137,7 @@ fn components() -> ComponentsBuilder {
     schemas.add::<RescueResponse>();
     schemas.add::<UserChanges>();
     schemas.add_required::<HistoryDocument>();
-    schemas.add_required::<LocateDocument>();
+    schemas.add_required::<crate::http::locate::Document>();
     schemas.add_required::<ReplicaDocument>();
     schemas.add_required::<StoredBucketsDocument>();
     schemas.add_required::<StoredLevelDocument>();

@@ -88,7 +88,12 @@ impl Problem {
             return (&**denied).into();
         }
         let mut detail = error.to_string();
-        if intent == Intent::Write && matches!(error, RequestError::NotEnoughReplicas { .. }) {
+        if intent == Intent::Write
+            && matches!(
+                error,
+                RequestError::NotEnoughReplicas { .. } | RequestError::NotEnoughRegions { .. }
+            )
+        {
             detail.push_str("; nothing was written");
         }
         Self::new(request_kind(&error, intent), detail).with_outcome(error.outcome())
@@ -129,7 +134,9 @@ fn request_kind(error: &RequestError, intent: Intent) -> Kind {
     match error {
         RequestError::Context(_) => kind::CONTEXT_INVALID,
         RequestError::Quorum(_) => kind::IMPOSSIBLE_QUORUM,
-        RequestError::NotEnoughReplicas { .. } => kind::NOT_ENOUGH_REPLICAS,
+        RequestError::NotEnoughReplicas { .. } | RequestError::NotEnoughRegions { .. } => {
+            kind::NOT_ENOUGH_REPLICAS
+        }
         RequestError::TooManySiblings { .. } => kind::TOO_MANY_SIBLINGS,
         RequestError::Overloaded | RequestError::NoMemory => kind::OVERLOADED,
         RequestError::Moving { .. } => kind::MOVING,
@@ -184,6 +191,7 @@ fn admin_kind(error: &AdminError) -> Kind {
         | AdminError::LifecyclesUnsupported { .. }
         | AdminError::ResizingUnsupported { .. }
         | AdminError::FormatUnsupported { .. }
+        | AdminError::RegionsUnsupported { .. }
         | AdminError::OldFormat { .. }
         | AdminError::HaltUnsupported { .. }
         | AdminError::VersionUnknown { .. } => kind::OLD_NODES,

@@ -17,7 +17,7 @@ fn parses_quorum_options_and_timeout() {
     let params =
         parse("r=2&pr=one&w=quorum&pw=0&dw=all&node_confirms=%33&quorum=strict&timeout=50");
     let params = params.expect("all of it is known");
-    let expected = QuorumOptions {
+    let expected = QuorumSettings {
         r: Some(Level::Count(2)),
         pr: Some(Level::One),
         w: Some(Level::Quorum),
@@ -25,6 +25,7 @@ fn parses_quorum_options_and_timeout() {
         dw: Some(Level::All),
         node_confirms: Some(Level::Count(3)),
         mode: Some(QuorumMode::Strict),
+        region_confirms: None,
     };
     assert_eq!(params.quorum().expect("it is well formed"), expected);
     assert_eq!(params.timeout(DEFAULT_TIMEOUT).expect("a number"), Duration::from_millis(50));
@@ -34,7 +35,7 @@ fn parses_quorum_options_and_timeout() {
 fn empty_query_uses_defaults() {
     for raw in ["", "&&"] {
         let params = parse(raw).expect("an empty query is valid");
-        assert_eq!(params.quorum().expect("nothing"), QuorumOptions::default());
+        assert_eq!(params.quorum().expect("nothing"), QuorumSettings::default());
         assert_eq!(params.timeout(DEFAULT_TIMEOUT).expect("nothing"), DEFAULT_TIMEOUT);
     }
 }

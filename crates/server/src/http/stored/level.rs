@@ -11,7 +11,7 @@ use memchr::memmem;
 use stator_core::object::BucketName;
 use stator_core::protocol::request::{ListEntry, ListPage, ListPosition};
 use stator_core::protocol::stored::StorageUsage;
-use stator_core::quorum::{Level as Replicas, QuorumOptions};
+use stator_core::quorum::{Level as Replicas, QuorumSettings};
 use stator_core::time::WallTime;
 use stator_core::token::Token;
 use stator_db::{Scan, ThrottledScan};
@@ -162,7 +162,7 @@ impl TimedScan {
             return Ok(None);
         }
         // One replica is enough for an overview.
-        let quorum = QuorumOptions { r: Some(Replicas::One), ..QuorumOptions::default() };
+        let quorum = QuorumSettings { r: Some(Replicas::One), ..QuorumSettings::default() };
         let after = self.position();
         let page = self
             .scan

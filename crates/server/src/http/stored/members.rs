@@ -6,7 +6,7 @@ use stator_core::protocol::request::{
     ListPosition, ListRequest, MemberListing, Operation, Response,
 };
 use stator_core::protocol::stored::StorageUsage;
-use stator_core::quorum::QuorumOptions;
+use stator_core::quorum::QuorumSettings;
 use tokio::time::Instant;
 
 use crate::http::api_state::ApiState;
@@ -23,7 +23,7 @@ pub(super) struct Size {
 pub(super) async fn measure(
     api: &ApiState,
     key: &ObjectKey,
-    quorum: QuorumOptions,
+    quorum: QuorumSettings,
     deadline: Instant,
 ) -> Size {
     let Some(ring) = api.backend.view().ring.clone() else {

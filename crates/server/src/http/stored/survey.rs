@@ -22,6 +22,7 @@ use crate::http::path;
 use crate::http::peer::{self, MAX_CONCURRENCY};
 use crate::http::problem::Problem;
 use crate::http::usage_snapshot::UsageSnapshot;
+use crate::regions::local_members;
 
 /// How long a result is cached, so that the number of requests doesn't grow with the number of readers.
 const CACHE_TTL: Duration = Duration::from_secs(2);
@@ -34,7 +35,9 @@ pub(in crate::http) async fn all(api: &ApiState) -> Result<Arc<UsageSnapshot>, P
     {
         return Ok(Arc::clone(cached));
     }
+    // Each region has all objects.
     let members = peer::cluster(api).await?.members;
+    let members: Vec<_> = local_members(&api.backend.view(), &members).cloned().collect();
     let unavailable = members.iter().filter(|member| peer::is_unavailable(member));
     let mut excluded: BTreeSet<NodeId> = unavailable.map(|member| member.id).collect();
     let mut sum = query_members(api, &members, &excluded).await;

@@ -247,7 +247,7 @@ fn info_sections(api: &ApiState) -> [(&'static str, Lines); 7] {
 pub(super) fn locate(api: &ApiState, arguments: &[Bytes]) -> CommandResult {
     let [_, bucket, name] = arguments else { return Err(Failure::Syntax) };
     let key = object_key(BucketName::new(bucket.clone())?, name, api.config.max_key_bytes)?;
-    let placement = location(&api.backend.view(), &key).ok_or_else(Failure::not_member)?;
+    let placement = location(&api.backend.view(), &key, false).ok_or_else(Failure::not_member)?;
     let pair = |key: &str, value| (Reply::text(key), value);
     let node_reply = |node: &LocatedNode| {
         Reply::Map(vec![

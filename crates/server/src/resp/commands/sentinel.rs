@@ -13,6 +13,7 @@ use stator_node::{Readiness, ServiceLevel};
 use stator_redis::{CommandResult, Failure, Reply, glob};
 
 use super::info::other_subcommand;
+use crate::regions::local_members;
 use crate::resp::api_state::ApiState;
 use crate::resp::channels::SubscriptionKind;
 
@@ -123,8 +124,8 @@ impl Topology {
         let Ok(AdminResponse::Status(status)) = reply else {
             return Err(RequestError::Overloaded.into());
         };
-        let (local, others): (Vec<_>, Vec<_>) =
-            status.members.iter().partition(|member| member.id == api.backend.me());
+        let (local, others): (Vec<_>, Vec<_>) = local_members(&api.backend.view(), &status.members)
+            .partition(|member| member.id == api.backend.me());
         let mut local = local.into_iter().find_map(Endpoint::from_member);
         let mut sentinels: Vec<Endpoint> = others
             .into_iter()

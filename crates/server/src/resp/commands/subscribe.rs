@@ -24,7 +24,7 @@ pub(super) fn subscribe(api: &ApiState, client: &mut Client, arguments: &[Bytes]
 fn add_subscriptions(api: &ApiState, client: &mut Client, arguments: &[Bytes]) -> CommandResult {
     let (kind, names, user) = (kind(arguments), &arguments[1..], client.node.user_id());
     client.subscriptions.reserve(kind, names, &api.retained, user)?;
-    api.backend.view().ring_as_member().ok_or(RequestError::NotMember)?;
+    api.backend.view().ring_for_feed().ok_or(RequestError::NotMember)?;
     let (mut followers, mut wants_keys) = (BTreeMap::new(), false);
     let mut registered = Vec::new();
     for name in names {

@@ -6,7 +6,7 @@ use stator_core::membership::admin::{MemberState, MemberStatus};
 use stator_core::membership::facts::Addresses;
 use stator_core::object::Content;
 use stator_core::protocol::request::{NewValue, Operation, Precedence, PutRequest, RequestError};
-use stator_core::quorum::{Level, QuorumOptions};
+use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::ring::{RingVersion, Weight};
 use stator_wire::client::{CallError, CallRequest, CallResponse};
 
@@ -15,7 +15,7 @@ use super::fake_with_slow_keys;
 use crate::fake::{self, Fake, ME, expired, key, sealed, state, value};
 
 pub(super) fn get(name: &str) -> CallRequest {
-    let quorum = QuorumOptions { r: Some(Level::One), ..QuorumOptions::default() };
+    let quorum = QuorumSettings { r: Some(Level::One), ..QuorumSettings::default() };
     CallRequest::Get { key: key("carts", name.as_bytes()), quorum, seen: None }
 }
 
@@ -28,7 +28,7 @@ fn request(name: &str, value: Content) -> PutRequest {
         key: key("carts", name.as_bytes()),
         context: Some(sealed()),
         value: value.into(),
-        quorum: QuorumOptions { w: Some(Level::All), ..QuorumOptions::default() },
+        quorum: QuorumSettings { w: Some(Level::All), ..QuorumSettings::default() },
         precedence: Precedence::Newest,
     }
 }
@@ -78,7 +78,7 @@ async fn writes_pass_through_and_ttl_sets_expiry() {
     assert_eq!((reply.context, reply.replicas.durable), (sealed(), 3));
     client.call(2, put("alice", Content::Tombstone)).await.outcome.expect("acknowledged");
     let name = key("carts", b"alice");
-    let delete = CallRequest::Delete { key: name.clone(), quorum: QuorumOptions::default() };
+    let delete = CallRequest::Delete { key: name.clone(), quorum: QuorumSettings::default() };
     client.call(3, delete).await.outcome.expect("acknowledged");
     let ttl = Some(Duration::from_secs(90));
     client
@@ -127,6 +127,7 @@ async fn ring_call_returns_ring_and_addresses() {
         share: 0.0,
         ring: RingVersion(1),
         silent_for: None,
+        region: "default".to_owned(),
     };
     let members = vec![
         member(1, MemberState::Up),

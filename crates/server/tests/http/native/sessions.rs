@@ -7,14 +7,14 @@ use stator_core::object::context::{ContextError, SealedContext};
 use stator_core::protocol::request::{
     GetResponse, Operation, ReplicaCounts, RequestError, Response,
 };
-use stator_core::quorum::{Level, QuorumOptions};
+use stator_core::quorum::{Level, QuorumSettings};
 use stator_wire::client::{CallError, CallRequest, CallResponse};
 
 use super::client::Api;
 use crate::fake::{Fake, get_response, key, sealed, state, value};
 
 fn get(seen: &SealedContext) -> CallRequest {
-    let (quorum, seen) = (QuorumOptions::default(), Some(seen.clone()));
+    let (quorum, seen) = (QuorumSettings::default(), Some(seen.clone()));
     CallRequest::Get { key: key("carts", b"alice"), quorum, seen }
 }
 
@@ -72,8 +72,14 @@ async fn stale_read_is_retried_on_all_replicas() {
 
 #[tokio::test]
 async fn stale_or_failed_retry_returns_behind() {
-    let two_primaries =
-        ReplicaCounts { primaries: 2, fallbacks: 1, configured: 3, existing: 3, durable: 0 };
+    let two_primaries = ReplicaCounts {
+        primaries: 2,
+        fallbacks: 1,
+        configured: 3,
+        existing: 3,
+        durable: 0,
+        regions: 0,
+    };
     let stale = GetResponse { replicas: two_primaries, ..all_primaries(sealed()) };
     let (too_few, timeout) = (
         RequestError::NotEnoughReplicas { needed: 3, reachable: 2 },

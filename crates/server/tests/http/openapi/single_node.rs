@@ -68,5 +68,6 @@ fn config(data: &TempDir) -> NodeConfig {
         disk_reserve: DiskReserve::Bytes(0),
         slow_threshold: None,
         traces: stator_node::Traces::default(),
+        region: None,
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use stator_core::object::Content;
 use stator_core::protocol::request::NewValue;
 use stator_core::protocol::request::Operation;
-use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
+use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
 
 use super::client::Api;
 use crate::fake::{Fake, SEALED, expired, key, sealed, state, value};
@@ -31,11 +31,11 @@ async fn get_returns_context_and_siblings() {
         else {
             panic!("{operations:?}")
         };
-        let expected = QuorumOptions {
+        let expected = QuorumSettings {
             r: Some(Level::Count(3)),
             pr: Some(Level::One),
             mode: Some(QuorumMode::Strict),
-            ..QuorumOptions::default()
+            ..QuorumSettings::default()
         };
         assert_eq!((requested_key, quorum), (&key("carts", b"alice"), &expected));
         assert_eq!(fake.timeouts(), [Duration::from_millis(70)]);
@@ -55,7 +55,7 @@ async fn put_accepts_and_returns_context() {
         panic!("{operations:?}")
     };
     assert_eq!((&first.context, &second.context), (&None, &Some(sealed())));
-    assert_eq!(first.quorum, QuorumOptions::default());
+    assert_eq!(first.quorum, QuorumSettings::default());
     assert_eq!((second.quorum.w, second.quorum.dw), (Some(Level::Count(3)), Some(Level::Count(1))));
     let value_and_expiry = |content: &NewValue| match content {
         NewValue::Value(value) => (value.bytes.clone(), value.metadata.expires_at.is_some()),

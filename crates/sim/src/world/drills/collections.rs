@@ -15,7 +15,7 @@ use stator_core::protocol::members::IndexResponse;
 use stator_core::protocol::request::{
     ClientResult, ListPage, Operation, Outcome, RequestError, Response,
 };
-use stator_core::quorum::{Level, QuorumOptions};
+use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::ring::view::View;
 use stator_core::time::{Instant, WallTime};
 use stator_core::types::{Document, Tally, Update};
@@ -107,7 +107,7 @@ fn update_until_failure(
     let key = key.clone();
     drill.call_node(node, async move |node| {
         let node = FailingNode::new(node, puts, None);
-        let quorum = QuorumOptions { w: Some(Level::Count(1)), ..QuorumOptions::default() };
+        let quorum = QuorumSettings { w: Some(Level::Count(1)), ..QuorumSettings::default() };
         let db = Db::new(&node, Duration::from_secs(2), 1 << 20).with_quorum(quorum);
         db.update(&key, &update, expiry).await.map(drop).map_err(|error| error.outcome())
     })
@@ -361,7 +361,7 @@ fn failed_insertion_keeps_renewed_plain_value() {
                 let result = drill.call_node(node, async move |node| {
                     let node = FailingNode::new(node, puts, None);
                     let one = Some(Level::One);
-                    let quorum = QuorumOptions { r: one, w: one, ..QuorumOptions::default() };
+                    let quorum = QuorumSettings { r: one, w: one, ..QuorumSettings::default() };
                     let db = Db::new(&node, Duration::from_secs(2), 1 << 20).with_quorum(quorum);
                     db.update(&key, &member("new", true), Expiry::Never).await.is_ok()
                 });
@@ -413,7 +413,7 @@ fn refilled_collection_has_the_expiry_of_the_refill() {
             let refill = async move |db: Db<'_>| {
                 let one = Some(Level::One);
                 let db =
-                    db.with_quorum(QuorumOptions { r: one, w: one, ..QuorumOptions::default() });
+                    db.with_quorum(QuorumSettings { r: one, w: one, ..QuorumSettings::default() });
                 db.update(&name, &member("c", true), soon).await.map(drop)
             };
             drill.call(2, refill).expect("the update succeeds");
@@ -606,7 +606,7 @@ fn write_alone(drill: &mut Drill, node: usize, key: &ObjectKey, mutation: Mutati
     let key = key.clone();
     let write = async move |db: Db<'_>| {
         let one = Some(Level::One);
-        let db = db.with_quorum(QuorumOptions { r: one, w: one, ..QuorumOptions::default() });
+        let db = db.with_quorum(QuorumSettings { r: one, w: one, ..QuorumSettings::default() });
         db.write(key, mutation, Preconditions::default()).await.map(drop)
     };
     drill.call(node, write).expect("the write succeeds");

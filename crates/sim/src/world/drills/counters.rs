@@ -6,7 +6,7 @@ use stator_core::membership::admin::AdminRequest;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{Metadata, ObjectKey, Value, WriteId};
 use stator_core::protocol::request::Precedence;
-use stator_core::quorum::{Level, QuorumOptions};
+use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::types::{Document, Tally, Update};
 use stator_db::{Db, Expiry, Idempotency, Mutation, Preconditions, Put};
 
@@ -155,7 +155,7 @@ fn put_wins_over_concurrent_increment_of_field() {
             assert!(overwrite(drill, put_node, &key, None, true));
             drill.wait(5);
             let (name, next) = (key.clone(), in_field(tally(drill, 2, 51)));
-            let quorum = QuorumOptions { w: Some(Level::Count(1)), ..QuorumOptions::default() };
+            let quorum = QuorumSettings { w: Some(Level::Count(1)), ..QuorumSettings::default() };
             let increment = async move |db: Db<'_>| {
                 db.with_quorum(quorum).update(&name, &next, Expiry::Never).await
             };
@@ -178,7 +178,7 @@ fn put_wins_over_concurrent_repeat_of_tally() {
         drill.wait(15);
         let first = in_field(tally(drill, 1, 50));
         let (name, update) = (key.clone(), first.clone());
-        let quorum = QuorumOptions { w: Some(Level::Count(1)), ..QuorumOptions::default() };
+        let quorum = QuorumSettings { w: Some(Level::Count(1)), ..QuorumSettings::default() };
         let attempt = async move |db: Db<'_>| {
             db.with_quorum(quorum).update(&name, &update, Expiry::Never).await
         };
@@ -329,7 +329,7 @@ pub(super) fn overwrite(
     is_put: bool,
 ) -> bool {
     let (key, quorum) =
-        (key.clone(), QuorumOptions { w: Some(Level::Count(1)), ..QuorumOptions::default() });
+        (key.clone(), QuorumSettings { w: Some(Level::Count(1)), ..QuorumSettings::default() });
     let write = async move |db: Db<'_>| {
         let db = db.with_quorum(quorum);
         if is_put {

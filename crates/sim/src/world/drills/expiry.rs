@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use stator_core::object::{Container, ObjectKey};
-use stator_core::quorum::{Level, QuorumOptions};
+use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::token::Partition;
 use stator_core::types::{Document, Seen, Update};
 use stator_db::{
@@ -71,7 +71,7 @@ fn renewal_during_collection_round_survives() {
         assert_eq!(round(&drill.world, minter), round(&drill.world, leader));
         drill.world.nodes[minter].send_delay = Duration::from_secs(20);
         let (one, name) = (Some(Level::One), key.clone());
-        let quorum = QuorumOptions { r: one, w: one, ..QuorumOptions::default() };
+        let quorum = QuorumSettings { r: one, w: one, ..QuorumSettings::default() };
         let renewal = drill.call(minter, async move |db| {
             db.with_quorum(quorum)
                 .write(name, Mutation::Renew(None), Preconditions::default())

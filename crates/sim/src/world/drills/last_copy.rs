@@ -13,7 +13,7 @@ use stator_db::{Expiry, Mutation, MutationOutcome, Preconditions};
 use super::{Drill, key, run_drill};
 use crate::world::World;
 
-fn wipe(drill: &mut Drill, nodes: &[usize]) {
+pub(super) fn wipe(drill: &mut Drill, nodes: &[usize]) {
     drill.kill(nodes);
     for &node in nodes {
         drill.world.nodes[node].disk.wipe();
@@ -21,7 +21,7 @@ fn wipe(drill: &mut Drill, nodes: &[usize]) {
     }
 }
 
-fn is_readable(world: &World, node: usize) -> bool {
+pub(super) fn is_readable(world: &World, node: usize) -> bool {
     let mut replicas = world.nodes[node].shards.iter().flat_map(|shard| shard.status().partitions);
     replicas.any(|(_, replica)| replica.is_readable)
 }

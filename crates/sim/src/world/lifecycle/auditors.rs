@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use stator_core::object::{Amount, BucketName, Metadata, ObjectKey, ObjectState, Value};
-use stator_core::quorum::QuorumOptions;
+use stator_core::quorum::QuorumSettings;
 use stator_core::time::WallTime;
 use stator_core::types::{Document, Update};
 use stator_db::{Db, Error, Expiry, Mutation, Preconditions};
@@ -83,7 +83,7 @@ impl Auditor {
     async fn execute(self, db: Db<'_>, step: Step) -> Result<Option<String>, Error> {
         let is_strong = self.bucket.is_strong();
         let db = db.with_quorum(if is_strong {
-            QuorumOptions::default()
+            QuorumSettings::default()
         } else {
             crate::layout::overlapping_quorums()
         });
@@ -143,7 +143,7 @@ impl World {
     }
 
     fn audit(&mut self, mut auditor: Auditor) {
-        let node = self.node_for_task(auditor.rng.index(self.nodes.len()));
+        let node = self.local_node_for_task(0, auditor.rng.index(self.nodes.len()));
         let step = auditor.next_step(true_time(self.now));
         let written_slot = if let Step::Write(slot, _) = step { Some(slot) } else { None };
         self.check_version_floors(node);

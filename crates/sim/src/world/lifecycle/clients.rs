@@ -10,7 +10,7 @@ use stator_core::object::{BucketName, Key, Metadata, ObjectKey, Value};
 use stator_core::protocol::request::{
     ListEntry, Outcome, RequestError, StrongOutcome, StrongResponse,
 };
-use stator_core::quorum::{Level, QuorumOptions};
+use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::time::Instant;
 use stator_core::types::{Document, Kind, Rank, Score, ScoreRange, Update, parse_score};
 use stator_db::{Db, Error, Expiry, KeyScan, Mutation, MutationOutcome, Preconditions, Put, Scan};
@@ -149,7 +149,7 @@ impl Call {
             Self::List(prefix, limit) => Response::Listed(list(&db, bucket, prefix, limit).await?),
             Self::Rank => Response::Ranked(
                 check_rank_index(
-                    &db.with_quorum(QuorumOptions { r: Some(Level::All), ..strict }),
+                    &db.with_quorum(QuorumSettings { r: Some(Level::All), ..strict }),
                     &ranking,
                 )
                 .await?,
@@ -257,7 +257,7 @@ impl World {
     fn start_lifecycle_call(&mut self, client: usize, call: Call) {
         let nodes = self.nodes.len();
         let preferred = self.lifecycle_clients().rng.index(nodes);
-        let (node, started_at) = (self.node_for_task(preferred), self.now);
+        let (node, started_at) = (self.local_node_for_task(0, preferred), self.now);
         let first_generation = self.generation_at(node, &call.bucket());
         let keys = &mut self.lifecycle_clients().keys;
         match &call {

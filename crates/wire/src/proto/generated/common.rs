@@ -58,6 +58,8 @@ pub(crate) struct QuorumMessage {
     pub(crate) node_confirms: ::core::option::Option<u32>,
     #[prost(uint32, optional, tag = "7")]
     pub(crate) mode: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "8")]
+    pub(crate) region_confirms: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct ImpossibleQuorumMessage {
@@ -84,6 +86,8 @@ pub(crate) struct MoreThanReplicas {
     pub(crate) requested: u32,
     #[prost(uint32, tag = "3")]
     pub(crate) n: u32,
+    #[prost(bool, tag = "4")]
+    pub(crate) counts_regions: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct MoreThanTotal {
@@ -143,11 +147,15 @@ pub(crate) struct ReplicaCountsMessage {
     pub(crate) configured: u32,
     #[prost(uint32, tag = "5")]
     pub(crate) existing: u32,
+    #[prost(uint32, tag = "6")]
+    pub(crate) regions: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct RequestErrorMessage {
     #[prost(bool, tag = "21")]
     pub(crate) clocks_disagree: bool,
+    #[prost(bool, tag = "22")]
+    pub(crate) counts_regions: bool,
     #[prost(oneof = "request_error_message::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20")]
     pub(crate) kind: ::core::option::Option<request_error_message::Kind>,
 }
@@ -254,6 +262,17 @@ pub(crate) struct RingMessage {
     pub(crate) reinstated: u64,
     #[prost(uint32, tag = "15")]
     pub(crate) converted: u32,
+    #[prost(message, repeated, tag = "16")]
+    pub(crate) regions: ::prost::alloc::vec::Vec<RegionMessage>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub(crate) struct RegionMessage {
+    #[prost(uint32, tag = "1")]
+    pub(crate) id: u32,
+    #[prost(string, tag = "2")]
+    pub(crate) name: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "3")]
+    pub(crate) removals: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct MemberMessage {
@@ -265,4 +284,6 @@ pub(crate) struct MemberMessage {
     pub(crate) zone: ::prost::alloc::string::String,
     #[prost(uint32, tag = "4")]
     pub(crate) weight: u32,
+    #[prost(uint32, tag = "5")]
+    pub(crate) region: u32,
 }

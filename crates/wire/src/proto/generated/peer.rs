@@ -1144,6 +1144,8 @@ pub(crate) struct NodeEntry {
     pub(crate) shards: u32,
     #[prost(uint32, tag = "14")]
     pub(crate) format: u32,
+    #[prost(string, optional, tag = "15")]
+    pub(crate) region: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct VersionMessage {
@@ -1217,7 +1219,7 @@ pub(crate) struct StagedEntry {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct ChangeMessage {
-    #[prost(oneof = "change_message::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "change_message::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
     pub(crate) kind: ::core::option::Option<change_message::Kind>,
 }
 /// Nested message and enum types in `ChangeMessage`.
@@ -1240,7 +1242,16 @@ pub(crate) mod change_message {
         Replicas(u32),
         #[prost(uint64, tag = "8")]
         Rebalance(u64),
+        #[prost(message, tag = "9")]
+        RenameRegion(super::RenameRegion),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub(crate) struct RenameRegion {
+    #[prost(string, tag = "1")]
+    pub(crate) name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub(crate) ring: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct Join {
@@ -1250,6 +1261,8 @@ pub(crate) struct Join {
     pub(crate) zone: ::prost::alloc::string::String,
     #[prost(uint32, tag = "3")]
     pub(crate) weight: u32,
+    #[prost(string, optional, tag = "4")]
+    pub(crate) region: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub(crate) struct BucketFactMessage {

@@ -21,7 +21,9 @@ use stator_core::membership::facts::{
 };
 use stator_core::membership::register::{Ballot, RegisterMessage, Votes};
 use stator_core::ring::transfer::MoveReport;
-use stator_core::ring::{Member, Ring, RingVersion, StageSlot, StagedChange, Walks, Weight};
+use stator_core::ring::{
+    Member, Region, RegionId, Ring, RingCache, RingVersion, StageSlot, StagedChange, Weight,
+};
 use stator_core::time::{Instant, Now, WallTime};
 use stator_core::token::{Partition, PartitionCount};
 
@@ -37,8 +39,12 @@ fn weight() -> impl Strategy<Value = Weight> {
 
 /// Any valid ring, balanced or not.
 pub(super) fn ring() -> BoxedStrategy<Ring> {
-    let member =
-        (text(), text(), weight()).prop_map(|(name, zone, weight)| Member { name, zone, weight });
+    let member = (text(), text(), weight()).prop_map(|(name, zone, weight)| Member {
+        name,
+        zone,
+        weight,
+        region: RegionId::FIRST,
+    });
     let nodes = btree_map(node(), member, 1..8);
     (nodes, 0..6_u32, any::<u128>(), ring_version(), 1..6_u8)
         .prop_flat_map(|(members, bits, cluster, version, replicas)| {
@@ -64,7 +70,7 @@ pub(super) fn ring() -> BoxedStrategy<Ring> {
                 removed.into_iter().filter(|node| !members.contains_key(node)).collect();
             Ring {
                 replica_history: None,
-                walks: Walks::default(),
+                cache: RingCache::default(),
                 cluster: ClusterId::new(cluster),
                 version,
                 replicas,
@@ -78,6 +84,7 @@ pub(super) fn ring() -> BoxedStrategy<Ring> {
                 strong_databases: version.0 % 3 == 0,
                 table: starts.into_iter().map(owners).collect(),
                 members,
+                regions: vec![Region::default()],
             }
         })
         .boxed()
@@ -109,6 +116,7 @@ pub(super) fn node_fact() -> impl Strategy<Value = NodeFact> {
             votes,
             progress,
             conversion: stator_core::lifecycle::ConversionFact::default(),
+            region: None,
         },
     )
 }
@@ -132,6 +140,7 @@ fn staged() -> impl Strategy<Value = ((NodeId, StageSlot), StagedFact)> {
         name,
         zone,
         weight,
+        region: None,
     });
     let change = prop_oneof![
         join,

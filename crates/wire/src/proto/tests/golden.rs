@@ -163,7 +163,7 @@ fn key() -> ObjectKey {
 
 /// Adds sample calls and responses, including those that no strategy generates.
 fn calls_and_responses(golden: &mut Golden) {
-    let quorum = stator_core::quorum::QuorumOptions::default();
+    let quorum = stator_core::quorum::QuorumSettings::default();
     for (name, request) in [
         ("call, get", CallRequest::Get { key: key(), quorum, seen: None }),
         ("call, ring", CallRequest::Ring),

@@ -3,7 +3,7 @@
 
 use prost::encoding::{WireType, encode_key, encode_varint};
 use stator_core::identity::{ClusterId, NodeId};
-use stator_core::ring::{Member, Weight};
+use stator_core::ring::{Member, RegionId, Weight};
 use stator_core::token::PartitionCount;
 
 use super::*;
@@ -210,7 +210,12 @@ fn rejects_inconsistent_facts() {
 /// Encoding relies on the core's invariant that every node in the table is a member.
 #[test]
 fn initial_ring_round_trips() {
-    let member = Member { name: "n1".into(), zone: String::new(), weight: Weight::DEFAULT };
+    let member = Member {
+        name: "n1".into(),
+        zone: String::new(),
+        weight: Weight::DEFAULT,
+        region: RegionId::FIRST,
+    };
     let count = PartitionCount::new(256).unwrap();
     let ring = Ring::bootstrap(ClusterId::new(1), count, 3, NodeId::new(1), member);
     assert_eq!(decode_ring(to_bytes(&ring, encode_ring)), Ok(ring));

@@ -30,7 +30,7 @@ use stator_core::protocol::request::{
     ListEntry, ListPage, ListPosition, ListRequest, MemberListing, NewValue, Precedence,
     PutRequest, PutResponse, ReplicaCounts, RequestError,
 };
-use stator_core::quorum::{ImpossibleQuorum, Level, QuorumMode, QuorumOptions};
+use stator_core::quorum::{ImpossibleQuorum, Level, QuorumMode, QuorumSettings};
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::{Epoch, MoveLevel};
 use stator_core::time::Instant;
@@ -125,11 +125,11 @@ fn level() -> impl Strategy<Value = Level> {
     ]
 }
 
-pub(super) fn quorum() -> BoxedStrategy<QuorumOptions> {
+pub(super) fn quorum() -> BoxedStrategy<QuorumSettings> {
     let level = || option::of(level());
     let mode = option::of(prop_oneof![Just(QuorumMode::Sloppy), Just(QuorumMode::Strict)]);
     (level(), level(), level(), level(), level(), level(), mode)
-        .prop_map(|(r, pr, w, pw, dw, node_confirms, mode)| QuorumOptions {
+        .prop_map(|(r, pr, w, pw, dw, node_confirms, mode)| QuorumSettings {
             r,
             pr,
             w,
@@ -137,6 +137,7 @@ pub(super) fn quorum() -> BoxedStrategy<QuorumOptions> {
             dw,
             node_confirms,
             mode,
+            region_confirms: None,
         })
         .boxed()
 }
@@ -215,6 +216,7 @@ pub(super) fn replica_counts() -> impl Strategy<Value = ReplicaCounts> {
             durable,
             configured,
             existing,
+            regions: 0,
         },
     )
 }

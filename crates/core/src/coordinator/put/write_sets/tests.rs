@@ -4,19 +4,25 @@ use proptest::prelude::*;
 use proptest::sample::subsequence;
 
 use super::*;
-use crate::quorum::{Level, QuorumOptions, ReplicaCount, WriteQuorum};
-use crate::ring::RingVersion;
+use crate::quorum::{Level, QuorumSettings, ReplicaCount, WriteQuorum};
+use crate::ring::{RegionId, RingVersion};
 
 const NODES: u64 = 7;
 
 /// Builds one ring's replicas from a preference list, whose first three nodes are the primaries.
 fn replicas(ring: u64, order: &[NodeId]) -> Replicas<'_> {
     let count = ReplicaCount { configured: 3, existing: 3 };
-    let (w, defaults) = (Some(Level::Count(2)), QuorumOptions::default());
-    let options = QuorumOptions { w, dw: w, ..QuorumOptions::default() };
+    let (w, defaults) = (Some(Level::Count(2)), QuorumSettings::default());
+    let options = QuorumSettings { w, dw: w, ..QuorumSettings::default() };
     let quorum = WriteQuorum::resolve(count, &options, &defaults).expect("two of three");
     let (primaries, fallbacks) = order.split_at(3);
-    Replicas { ring: RingVersion(ring), primaries, fallbacks: fallbacks.to_vec(), quorum }
+    Replicas {
+        ring: RingVersion(ring),
+        primaries,
+        fallbacks: fallbacks.to_vec(),
+        quorum,
+        region: RegionId::FIRST,
+    }
 }
 
 fn preference_list() -> impl Strategy<Value = Vec<NodeId>> {

@@ -19,6 +19,7 @@ fn config() -> MembershipConfig {
         shards: 1,
         heartbeat_interval: MembershipConfig::HEARTBEAT_INTERVAL,
         phi_threshold: THRESHOLD,
+        region: None,
     }
 }
 

@@ -69,6 +69,7 @@ fn stage_legacy_join(world: &mut World, new: u64, old: u64) {
         name: format!("n{old}"),
         zone: String::new(),
         weight: Weight::DEFAULT,
+        region: None,
     };
     let fact = |change| StagedFact { at, change: Some(change) };
     let staged = [

@@ -12,7 +12,7 @@ use crate::membership::admin::{AdminError, AdminRequest, AdminResponse, AdminRes
 use crate::membership::effect::{MembershipEffect, MembershipInput};
 use crate::membership::facts::FactsDigest;
 use crate::object::{BucketName, ConflictRule};
-use crate::quorum::{Level, QuorumOptions};
+use crate::quorum::{Level, QuorumSettings};
 use crate::ring::{StagedChange, Weight};
 use crate::time::Now;
 
@@ -191,7 +191,7 @@ fn impossible_buckets_are_refused() {
     let redis = BucketName::new(Bytes::from_static(b"redis.3")).expect("a name");
     let result = world.call(id(1), set(redis, None, Some(ConflictRule::Siblings)));
     assert_refused(&result, is_invalid);
-    let quorum = QuorumOptions { w: Some(Level::Count(4)), ..QuorumOptions::default() };
+    let quorum = QuorumSettings { w: Some(Level::Count(4)), ..QuorumSettings::default() };
     let no_siblings = MutableProperties { max_siblings: 0, ..MutableProperties::default() };
     for mutable in [MutableProperties { quorum, ..MutableProperties::default() }, no_siblings] {
         assert_refused(&world.call(id(1), change(PropertyGroup::Writes, mutable)), is_invalid);
@@ -251,6 +251,7 @@ fn invalid_changes_are_refused_when_staged() {
         name: name.to_owned(),
         zone: String::new(),
         weight: Weight::DEFAULT,
+        region: None,
     };
     let invalid_changes = [
         (id(99), StagedChange::Leave),

@@ -215,6 +215,7 @@ impl World {
             heartbeat_interval: Duration::from_secs(1),
             phi_threshold: 8.0,
             shards: SHARDS,
+            region: None,
         };
         let restored = RestoredState {
             cluster: entry.directory.cluster,

@@ -5,7 +5,7 @@ use super::*;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::Input;
 use crate::protocol::request::{ClientRequest, ClientRequestId, Operation};
-use crate::quorum::QuorumOptions;
+use crate::quorum::QuorumSettings;
 use crate::time::{BytesPerSecond, Deadline};
 
 const OBJECTS: usize = 200;
@@ -53,7 +53,7 @@ fn run_gets(world: &mut World, gets: u64, latency: Duration) {
             id: ClientRequestId(number),
             operation: Operation::Get {
                 key: object("key"),
-                quorum: QuorumOptions::default(),
+                quorum: QuorumSettings::default(),
                 with_context: true,
             },
             deadline: Deadline::after(started_at, Duration::from_secs(5)),

@@ -255,6 +255,7 @@ impl Model {
             conversion: crate::lifecycle::ConversionFact::default(),
             votes: 0,
             progress,
+            region: None,
         };
         if host.facts.merge_node(node(host_id), &fact) {
             self.save(host_id);

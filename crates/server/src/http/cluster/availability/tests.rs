@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use stator_core::identity::ClusterId;
 use stator_core::membership::facts::Addresses;
-use stator_core::ring::{Change, Member, Ring, RingVersion, StagedChange, Weight, plan};
+use stator_core::ring::{Change, Member, RegionId, Ring, RingVersion, StagedChange, Weight, plan};
 use stator_core::token::PartitionCount;
 
 use super::*;
@@ -19,17 +19,23 @@ fn member(number: u64) -> MemberStatus {
         share: 0.0,
         ring: RingVersion(2),
         silent_for: None,
+        region: "default".to_owned(),
     }
 }
 
 fn view(members: &[MemberStatus]) -> View {
     let MemberStatus { id, name, zone, weight, .. } = members[0].clone();
     let partitions = PartitionCount::new(8).expect("a power of two");
-    let first =
-        Ring::bootstrap(ClusterId::new(1), partitions, 3, id, Member { name, zone, weight });
+    let first = Ring::bootstrap(
+        ClusterId::new(1),
+        partitions,
+        3,
+        id,
+        Member { name, zone, weight, region: RegionId::FIRST },
+    );
     let join = |MemberStatus { id, name, zone, weight, .. }| Change {
         node: id,
-        change: StagedChange::Join { name, zone, weight },
+        change: StagedChange::Join { name, zone, weight, region: None },
     };
     let joins: Vec<_> = members[1..].iter().cloned().map(join).collect();
     let ring = plan(&first, &joins).expect("the joins are valid").ring;

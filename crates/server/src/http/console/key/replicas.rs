@@ -40,7 +40,7 @@ pub(super) struct Copies {
 
 impl Copies {
     pub(super) async fn fetch(api: &ApiState, key: &ObjectKey) -> Result<Self, Problem> {
-        let Some(placement) = location(&api.backend.view(), key) else {
+        let Some(placement) = location(&api.backend.view(), key, true) else {
             let detail = "this node does not know the ring yet: open the console of a member";
             return Err(Problem::new(kind::NOT_MEMBER, detail));
         };

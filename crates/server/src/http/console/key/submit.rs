@@ -7,7 +7,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use stator_core::object::ObjectKey;
 use stator_core::protocol::request::ReplicaCounts;
-use stator_core::quorum::QuorumOptions;
+use stator_core::quorum::QuorumSettings;
 use stator_core::time::WallTime;
 use stator_db::{Expiry, Put};
 
@@ -46,10 +46,10 @@ async fn execute(api: &ApiState, form: &Form) -> Result<(ObjectKey, ReplicaCount
     Ok((key, reply.map_err(Problem::from_write)?.replicas))
 }
 
-fn quorum(form: &Form) -> Result<QuorumOptions, Problem> {
+fn quorum(form: &Form) -> Result<QuorumSettings, Problem> {
     let level =
         form.get("w").map(|text| query::level(kind::QUERY_INVALID, "w", text)).transpose()?;
-    Ok(QuorumOptions { w: level, ..QuorumOptions::default() })
+    Ok(QuorumSettings { w: level, ..QuorumSettings::default() })
 }
 
 /// Converts form fields into the equivalent put headers.

@@ -28,8 +28,9 @@ pub(super) fn status() -> PathItems {
             "name": "n1", "id": "0123456789abcdef", "address": "127.0.0.1:7410",
             "http": "127.0.0.1:7411", "resp": "127.0.0.1:7412", "zone": "z1", "weight": 100,
             "state": "up", "phi": 0.0, "share": 0.25, "hints": 0, "ring_version": 3,
-            "silent_ms": null,
+            "silent_ms": null, "region": "eu",
         }],
+        "regions": [{ "name": "eu", "members": ["0123456789abcdef"], "replicas": 3, "in_service": true, "is_local": true }],
         "endures": {
             "data": { "nodes": 2, "zones": 2, "partitions_short": 0 },
             "quorum": { "nodes": 1, "zones": 1, "partitions_short": 0 },
@@ -53,11 +54,11 @@ pub(super) fn status() -> PathItems {
 pub(super) fn members() -> PathItems {
     let example = json!({ "members": [{
         "name": "n1", "id": "0123456789abcdef", "state": "up", "address": "127.0.0.1:7410",
-        "http": "127.0.0.1:7411", "resp": "127.0.0.1:7412",
+        "http": "127.0.0.1:7411", "resp": "127.0.0.1:7412", "region": "eu",
     }] });
     let members = cluster("Where the members are.", "For clients of any user.")
         .response("200", document("The members, by name.", "Members", example));
-    let members = with_query_params(members, &["repairs"]);
+    let members = with_query_params(members, &["repairs", "region"]);
     parts::read_only_path("/v1/members", "getMembers", members, &[PARAMS, ADMINISTRATION])
 }
 
@@ -96,7 +97,7 @@ pub(super) fn change() -> PathItems {
     .request_body(Some(body(
         "One change, or several as `changes`: `kind` is `join`, `leave`, `remove-dead`, `replace` \
          (`with`), `weight` (`weight`) or `zone` (`zone`), which all name a `node`; or, for the whole ring, \
-         `replicas` (`replicas`) or `rebalance`.",
+         `replicas` (`replicas`), `rebalance` or `rename-region` (`region`).",
         "StageRequest",
         json!({ "kind": "weight", "node": "n2", "weight": 200 }),
     )))

@@ -316,7 +316,7 @@ fn delete_by_prefix() -> OperationBuilder {
 
 /// `/v1/locate/{bucket}/{key}`.
 pub(super) fn locate() -> PathItems {
-    let node = |number: u8| json!({ "name": format!("n{number}"), "id": format!("{number:016x}"), "state": "up" });
+    let node = |number: u8| json!({ "name": format!("n{number}"), "id": format!("{number:016x}"), "state": "up", "region": "eu" });
     let example = json!({
         "token": "8a2d0f4c6b1e7395d4c3b2a1f0e9d8c7", "partition": 138, "ring_version": 2,
         "primaries": [node(1), node(2), node(3)], "fallbacks": [node(4)],
@@ -329,6 +329,7 @@ pub(super) fn locate() -> PathItems {
     .parameter(parts::bucket())
     .parameter(parts::key())
     .response("200", document("Its token, partition and preference list.", "Located", example));
+    let locate = parts::with_query_params(locate, &["region"]);
     let extra_errors: &[Kind] = &[kind::NOT_MEMBER];
     parts::read_only_path(
         "/v1/locate/{bucket}/{key}",

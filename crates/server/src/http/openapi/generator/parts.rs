@@ -243,6 +243,12 @@ fn describe_param(name: &str) -> (Schema, &'static str, Value) {
         "w" => (level(), "Replicas that must acknowledge a write.", json!("quorum")),
         "dw" => (level(), "How many of those must have the write on disk.", json!("all")),
         "node_confirms" => (level(), "How many of those must be different nodes.", json!(2)),
+        "region_confirms" => (level(), "Regions in which a write must reach its quorum.", json!(1)),
+        "region" => (
+            plain(one_of(&["all"])),
+            "`all` lists the nodes of all regions, not only this node's.",
+            json!("all"),
+        ),
         "quorum" => (
             plain(one_of(&["sloppy", "strict"])),
             "Whether fallbacks may stand in for primaries that can't be reached.",

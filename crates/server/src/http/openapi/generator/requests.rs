@@ -95,19 +95,30 @@ fn bucket_changes() -> Value {
     for name in ["r", "w", "dw", "pr", "pw", "node_confirms"] {
         properties[name] = amount("A number of replicas, `one`, `quorum` or `all`.");
     }
+    properties["region_confirms"] = amount("A number of regions, `one`, `quorum` or `all`.");
     object(&[], properties)
 }
 
 fn ring_change() -> Value {
-    let kinds =
-        ["join", "leave", "remove-dead", "replace", "weight", "zone", "replicas", "rebalance"];
+    let kinds = [
+        "join",
+        "leave",
+        "remove-dead",
+        "replace",
+        "weight",
+        "zone",
+        "replicas",
+        "rebalance",
+        "rename-region",
+    ];
     let properties = json!({
         "kind": { "type": "string", "enum": kinds },
-        "node": property("string", "The node's name or id, for all kinds except `replicas` and `rebalance`."),
+        "node": property("string", "The node's name or id, for all kinds except `replicas`, `rebalance` and `rename-region`."),
         "replicas": property("integer", "For `replicas`: the new number, from 1 to 16."),
         "with": property("string", "For `replace`: the new node."),
         "weight": property("integer", "For `weight` and `join`."),
         "zone": property("string", "For `zone` and `join`."),
+        "region": property("string", "For `rename-region`: the new name."),
         "give_up": strings("For `remove-dead`: the nodes whose data may be lost."),
     });
     object(&["kind"], properties)

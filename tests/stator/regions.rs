@@ -1,0 +1,147 @@
+//! Regions with real nodes: the commands, the APIs and their errors. The simulator checks the guarantees.
+
+use serde_json::Value;
+
+use crate::harness::{
+    Cluster, Node, Redis, Request, assert_success, json_lines, run, stderr, stdout,
+    version_to_commit, wait_until,
+};
+
+fn commit(node: &Node) -> String {
+    let plan = assert_success(&node.cli(&["cluster", "plan"]));
+    let version = version_to_commit(&plan).unwrap_or_else(|| panic!("nothing to commit:\n{plan}"));
+    assert_success(&node.cli(&["cluster", "commit", "--version", &version, "--wait"]));
+    plan
+}
+
+/// n1 and n2 in `eu`, which was founded without a name and has an object; n3 in `us`.
+fn two_regions() -> Cluster {
+    let mut cluster = Cluster::with_founder_flags(2, &["--init", "--partitions", "8"]);
+    assert_eq!(cluster.nodes[0].send(&Request::put("/v1/kv/carts/old", "apple")).status, 204);
+    wait_until("the nodes know each other's formats", || {
+        cluster.nodes[0].cli(&["cluster", "rename-region", "eu"]).status.success().then_some(())
+    });
+    commit(&cluster.nodes[0]);
+    cluster.add(1, &["--region", "us"]);
+    cluster.join(2, &cluster.nodes[0].peer.clone());
+    cluster
+}
+
+fn names(nodes: &Value) -> Vec<String> {
+    let name = |node: &Value| format!("{}@{}", node["name"], node["region"]).replace('"', "");
+    let mut names: Vec<_> = nodes.as_array().expect("a list").iter().map(name).collect();
+    names.sort();
+    names
+}
+
+#[test]
+fn clients_see_one_region_and_can_wait_for_both() {
+    let cluster = two_regions();
+    let [eu, _, us] = &cluster.nodes[..] else { unreachable!() };
+    let get = |node: &Node, path: &str| node.send(&Request::get(path)).json();
+    assert_eq!(us.send(&Request::get("/v1/kv/carts/old")).body, b"apple");
+    assert_eq!(names(&get(eu, "/v1/members")["members"]), ["n1@eu", "n2@eu"]);
+    assert_eq!(names(&get(us, "/v1/members?region=all")["members"]), ["n1@eu", "n2@eu", "n3@us"]);
+    assert_eq!(names(&get(us, "/v1/locate/carts/old")["primaries"]), ["n3@us"]);
+    assert_eq!(
+        names(&get(us, "/v1/locate/carts/old?region=all")["primaries"]),
+        ["n1@eu", "n2@eu", "n3@us"]
+    );
+    assert_eq!(Redis::connect(&us.resp).command("SENTINEL SENTINELS stator"), "[]");
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let members = runtime.block_on(async { us.api().members().await }).expect("listed");
+    assert_eq!(members.iter().map(|member| &*member.name).collect::<Vec<_>>(), ["n3"]);
+
+    let written = eu.send(&Request::put("/v1/kv/carts/new?region_confirms=all", "pear"));
+    assert!(
+        written.header("stator-replicas").is_some_and(|counts| counts.ends_with("; regions=2"))
+    );
+    assert_eq!(us.send(&Request::get("/v1/kv/carts/new")).body, b"pear");
+    let impossible = eu.send(&Request::put("/v1/kv/carts/new?region_confirms=3", "fig"));
+    assert_eq!((impossible.status, &*impossible.problem().0), (422, "impossible-quorum"));
+    let output = eu.cli(&["put", "carts", "new", "fig", "--region-confirms", "3"]);
+    assert!(stderr(&output).contains("the cluster has 2 regions"), "{}", stderr(&output));
+    let reply = Redis::connect(&eu.resp).call(&[
+        "STATOR.PUT",
+        "carts",
+        "new",
+        "",
+        "fig",
+        "REGION_CONFIRMS",
+        "3",
+    ]);
+    assert!(reply.contains("the cluster has 2 regions"), "{reply}");
+    wait_until("each object counts once", || {
+        (get(eu, "/v1/stored")["buckets"][0]["stored"]["objects"] == 2).then_some(())
+    });
+
+    let feed = json_lines(&eu.send(&Request::get("/v1/changes/carts?follow=false")));
+    let position = feed.last().and_then(|line| line["position"].as_str()).expect("a position");
+    assert_eq!(
+        us.send(&Request::get(format!("/v1/changes/carts?follow=false&since={position}"))).status,
+        410
+    );
+}
+
+#[test]
+fn wrong_or_missing_region_stops_the_node() {
+    let mut cluster = two_regions();
+    let newcomer = Node::new(cluster.dir.path(), "n4");
+    let output = run(newcomer.command(&["--join", &cluster.nodes[0].peer]));
+    assert!(
+        !output.status.success() && stderr(&output).contains("has the regions eu, us"),
+        "{}",
+        stderr(&output)
+    );
+    assert_eq!(version_to_commit(&stdout(&cluster.nodes[0].cli(&["cluster", "plan"]))), None);
+    cluster.nodes[1].stop();
+    let output = run(cluster.nodes[1].command(&["--region", "us"]));
+    assert!(
+        !output.status.success() && stderr(&output).contains("n2 is in region eu, not us"),
+        "{}",
+        stderr(&output)
+    );
+}
+
+#[test]
+fn lost_region_is_reported_and_removed() {
+    let mut cluster = two_regions();
+    let eu = &cluster.nodes[0];
+    assert_success(&eu.cli(&["bucket", "set", "orders", "region_confirms=2"]));
+    let refusal = stderr(&eu.cli(&["cluster", "remove", "--region", "us"]));
+    assert!(refusal.contains("region us is not dead"), "{refusal}");
+    cluster.nodes[2].kill();
+    cluster.wait_down(0, "n3");
+    let eu = &cluster.nodes[0];
+    let status = assert_success(&eu.cli(&["cluster", "status"]));
+    assert!(
+        status.starts_with("Degraded: region us can't be reached")
+            && status.contains("such as orders"),
+        "{status}"
+    );
+    assert_eq!(eu.send(&Request::put("/v1/kv/carts/new", "pear")).status, 204);
+    assert_eq!(eu.send(&Request::put("/v1/kv/orders/new", "pear")).status, 503);
+    let metrics = String::from_utf8(eu.send(&Request::get("/metrics")).body).expect("text");
+    assert!(metrics.contains(r#"stator_region_compared_age_seconds{region="us"}"#), "{metrics}");
+
+    let backup = cluster.dir.path().join("backup").display().to_string();
+    let output = eu.cli(&["backup", &backup, "--region", "eu"]);
+    assert!(
+        assert_success(&output).contains("2 objects")
+            && stderr(&output).contains("only region eu was read")
+    );
+    let (_dir, single) = Node::standalone(&[]);
+    let output = single.cli(&["restore", &backup]);
+    assert!(
+        output.status.success() && stderr(&output).contains("orders had region_confirms=2"),
+        "{}",
+        stderr(&output)
+    );
+
+    assert_success(&eu.cli(&["cluster", "remove", "--region", "us"]));
+    let refusal = stderr(&eu.cli(&["cluster", "plan"]));
+    assert!(refusal.contains("too few regions would be left for"), "{refusal}");
+    assert_success(&eu.cli(&["bucket", "set", "orders", "region_confirms=none"]));
+    assert!(commit(eu).contains("this removes the region us"));
+    assert_eq!(eu.send(&Request::put("/v1/kv/orders/new", "pear")).status, 204);
+}
