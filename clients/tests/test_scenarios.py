@@ -604,3 +604,14 @@ def test_the_default_timeout_is_shared_among_attempts(language, script, attempts
 
 def first_owner(node, bucket, key):
     return re.search(r'"(n\d)"', node.cli("locate", bucket, key, "--json"))[1]
+
+
+def test_region_confirms_applies_to_ordinary_writes(language, node, name):
+    db = language.connect(node.url, region_confirms=2)
+    with pytest.raises(stator.RefusedError, match="the cluster has 1 region"):
+        db.bucket(name).put("cart", 1, context="")
+    with pytest.raises(stator.RefusedError, match="the cluster has 1 region"):
+        db.counter(name, "likes").add(1)
+    assert language.connect(node.url, region_confirms="all").counter(name, "likes").add(2) == 2
+    assert db.counter(name, "likes").get() == 2
+    db.bucket(f"strong.{name}").put("lock", 1)

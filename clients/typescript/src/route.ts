@@ -98,6 +98,7 @@ export class Route {
   readonly transport: Transport;
   readonly #seeds: string[];
   readonly #scheme: string;
+  readonly #regionConfirms: ClientOptions["regionConfirms"];
   readonly #inFlight = new Semaphore(MAX_IN_FLIGHT);
   #nodes: string[];
   #nextDiscovery: number;
@@ -106,6 +107,7 @@ export class Route {
     this.timeoutMs = options.timeoutMs ?? DEFAULT_TIMEOUT_MS;
     if (!(this.timeoutMs > 0 && this.timeoutMs < 2 ** 31)) throw new RangeError("timeoutMs must be between 0 and 2^31");
     this.#seeds = endpoints(options);
+    this.#regionConfirms = options.regionConfirms;
     this.#nodes = shuffled(this.#seeds);
     this.#scheme = new URL(this.node).protocol;
     this.#nextDiscovery = options.discover === false ? Infinity : 0;
@@ -150,6 +152,10 @@ export class Route {
 
   /** Tries the nodes in turn until one decides, a retry is unsafe, or the time is over. */
   async sendNow(request: Request, timeoutMs = this.timeoutMs): Promise<Response> {
+    const isOrdinary = request.target.startsWith("/v1/kv/") && !request.target.startsWith("/v1/kv/strong.");
+    if (this.#regionConfirms !== undefined && request.method !== "GET" && isOrdinary) {
+      request = { ...request, target: `${request.target}&region_confirms=${encodeURIComponent(this.#regionConfirms)}` };
+    }
     const deadline = performance.now() + timeoutMs;
     // A frozen node keeps its connections open, so one attempt gets only a share of the time.
     let share = timeoutMs / 4;

@@ -22,6 +22,8 @@ export interface ClientOptions {
   timeoutMs?: number;
   /** Whether to use the cluster's other members too. Default: true. */
   discover?: boolean;
+  /** The number of regions in which a write must reach its quorum. Default: the bucket's `region_confirms`. */
+  regionConfirms?: number | "quorum" | "all";
 }
 
 function variable(name: string): string | undefined {

@@ -8,7 +8,7 @@ import random
 import threading
 import time
 from collections.abc import Generator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, TypeAlias, TypeVar
 from urllib.parse import quote, urlencode
 
@@ -123,12 +123,13 @@ def _is_answer(request: Request, response: Response) -> bool:
 class Route:
     """The known nodes. Requests go to the same one until it fails."""
 
-    def __init__(self, seeds: list[str], timeout: float, *, discover: bool) -> None:
+    def __init__(self, seeds: list[str], timeout: float, *, discover: bool, region_confirms: int | str | None) -> None:
         if not timeout > 0:
             raise ValueError("timeout must be a positive number of seconds")
         self.timeout = timeout
         self.scheme = seeds[0].partition(":")[0]
         self._seeds = seeds
+        self._region_confirms = region_confirms
         self._nodes = random.sample(seeds, len(seeds))
         self._next_discovery = 0.0 if discover else float("inf")
         self._mutex = threading.Lock()
@@ -165,6 +166,9 @@ class Route:
 
     def send(self, request: Request, timeout: float | None = None) -> Steps[Response]:
         """Tries the nodes in turn until one decides, a retry is unsafe, or the time is over."""
+        is_ordinary = request.target.startswith("/v1/kv/") and not request.target.startswith("/v1/kv/strong.")
+        if self._region_confirms is not None and request.is_write and is_ordinary:
+            request = replace(request, target=f"{request.target}&region_confirms={quote(str(self._region_confirms))}")
         timeout = timeout or self.timeout
         deadline = time.monotonic() + timeout
         # A frozen node keeps its connections open, so one attempt gets only a share of the time.

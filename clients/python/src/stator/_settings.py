@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TypedDict
+from typing import Literal, TypedDict
 from urllib.parse import urlsplit
 
 from . import _credential_file
@@ -26,6 +26,7 @@ class Options(TypedDict, total=False):
     cert_key: str
     timeout: float
     discover: bool
+    region_confirms: int | Literal["quorum", "all"]
 
 
 def endpoints(given: str | Sequence[str] | None) -> list[str]:

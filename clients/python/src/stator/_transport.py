@@ -22,7 +22,8 @@ class BaseDriver:
         if unknown := options.keys() - _settings.Options.__annotations__.keys():
             raise TypeError(f"unknown options: {', '.join(sorted(unknown))}")
         seeds = _settings.endpoints(endpoints)
-        self.route = Route(seeds, options.get("timeout", DEFAULT_TIMEOUT), discover=options.get("discover", True))
+        timeout, discover = options.get("timeout", DEFAULT_TIMEOUT), options.get("discover", True)
+        self.route = Route(seeds, timeout, discover=discover, region_confirms=options.get("region_confirms"))
         self.writers = Writers()
         self.httpx_options: dict[str, Any] = {
             "headers": _settings.headers(options),
