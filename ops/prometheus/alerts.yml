@@ -210,6 +210,14 @@ groups:
             is down, or comparisons are aborted (stator_exchanges_total, broken_off).
           action: "See stator_peer_up and `stator verify`; restart the owner."
 
+      - alert: StatorRegionBehind
+        expr: max by (job, region) (stator_region_compared_age_seconds) > 300
+        labels: { severity: ticket }
+        annotations:
+          summary: "region {{ $labels.region }} has not been in sync with another for five minutes"
+          reason: "The link is cut or too slow, or nodes are down. A region that is lost now takes more writes along."
+          action: "See `stator cluster status`, and check the network between the regions."
+
       - alert: StatorTreeDrifted
         expr: increase(stator_tree_drifts_total[1h]) > 0
         labels: { severity: ticket }

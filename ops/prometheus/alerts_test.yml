@@ -214,3 +214,19 @@ tests:
               summary: "More than six sign-ins a minute fail at guessed"
               reason: "A program has an outdated password or token, or somebody is guessing."
               action: "The audit log has the addresses, in its `sign-in-failed` events."
+
+  - name: a region that is compared every minute, and one that is cut off
+    interval: 1m
+    input_series:
+      - { series: 'stator_region_compared_age_seconds{job="stator", instance="a", region="us"}', values: "70x10" }
+      - { series: 'stator_region_compared_age_seconds{job="stator", instance="a", region="ap"}', values: "10+60x10" }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: StatorRegionBehind, exp_alerts: [] }
+      - eval_time: 6m
+        alertname: StatorRegionBehind
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: stator, region: ap }
+            exp_annotations:
+              summary: region ap has not been in sync with another for five minutes
+              reason: The link is cut or too slow, or nodes are down. A region that is lost now takes more writes along.
+              action: See `stator cluster status`, and check the network between the regions.
