@@ -103,7 +103,7 @@ impl Problem {
             },
             (504, _) if self.outcome == Outcome::Indeterminate => {
                 "read the object to see whether the write succeeded; if not, write again with the \
-                 context of that read"
+                 context of that read. With region_confirms, write again in any case"
                     .to_owned()
             }
             (504, _) => "try again in a few seconds, or ask another node".to_owned(),

@@ -159,12 +159,14 @@ impl<'a> Db<'a> {
             && self.quorum.pr.is_none()
     }
 
-    /// Whether writes wait for other regions.
-    pub(crate) fn waits_for_regions(&self, bucket: &BucketName) -> bool {
+    /// Whether writes wait for other regions. A change that seems done must then be written again, since an earlier
+    /// attempt may have timed out before another region confirmed it.
+    pub fn waits_for_regions(&self, bucket: &BucketName) -> bool {
         let view = self.node.view();
         let level =
             || self.quorum.region_confirms.or(view.bucket(bucket).mutable.quorum.region_confirms);
         view.ring.as_ref().is_some_and(|ring| ring.has_several_regions())
+            && !bucket.is_strong()
             && !matches!(level(), None | Some(Level::One | Level::Count(1)))
     }
 

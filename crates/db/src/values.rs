@@ -24,6 +24,8 @@ pub struct Lookup {
     seen: Seen,
     /// Whether the key has the heads of two types, so that an empty collection may hide the other's members.
     has_two_types: bool,
+    /// Whether a removal must be written even without a value ([`Db::waits_for_regions`]).
+    may_be_unconfirmed: bool,
     _reservation: Option<RequestBudget>,
 }
 
@@ -36,8 +38,13 @@ enum Seen {
 
 impl Lookup {
     /// The result for an invalid key, which can't exist.
-    pub const MISSING: Self =
-        Self { value: None, seen: Seen::Plain(None), has_two_types: false, _reservation: None };
+    pub const MISSING: Self = Self {
+        value: None,
+        seen: Seen::Plain(None),
+        has_two_types: false,
+        may_be_unconfirmed: false,
+        _reservation: None,
+    };
 
     pub fn expires_at(&self) -> Option<WallTime> {
         self.value.as_ref()?.metadata.expires_at
@@ -56,7 +63,10 @@ impl Db<'_> {
         let scope = self.budget.scope();
         let db = self.with_budget(&scope);
         let mut has_two_types = false;
-        let (value, seen) = match db.read(|| self.read_operation(key, true)).await? {
+        let response = db.read(|| self.read_operation(key, true)).await?;
+        let may_be_unconfirmed = self.waits_for_regions(key.bucket())
+            && matches!(&response, Response::Get(reply) if !reply.state.is_unwritten());
+        let (value, seen) = match response {
             Response::Get(reply) if is_typed(&reply.state) => {
                 has_two_types = has_rival_heads(&reply.state);
                 Box::pin(db.find_typed(key, *reply)).await?
@@ -73,7 +83,7 @@ impl Db<'_> {
             }
             _ => return Err(Error::UnexpectedResponse),
         };
-        Ok(Lookup { value, seen, has_two_types, _reservation: Some(scope) })
+        Ok(Lookup { value, seen, has_two_types, may_be_unconfirmed, _reservation: Some(scope) })
     }
 
     /// Reads a key's value without the context needed to write it back. Its memory stays reserved until the
@@ -159,7 +169,9 @@ impl Db<'_> {
             Lookup { value: None, has_two_types: true, .. } => {
                 self.delete(key, None).await.map(|_| false)
             }
-            Lookup { value: None, .. } => Ok(false),
+            current @ Lookup { value: None, .. } => {
+                self.remove_observed(key, current).await.map(|()| false)
+            }
             // This also deletes a newer value that the read has missed.
             Lookup { seen: Seen::Plain(context), .. } => {
                 self.delete(key, context).await.map(|_| true)
@@ -172,7 +184,7 @@ impl Db<'_> {
     /// typed object.
     pub async fn remove_observed(&self, key: ObjectKey, current: Lookup) -> Result<(), Error> {
         match current.seen {
-            _ if current.value.is_none() => Ok(()),
+            _ if current.value.is_none() && !current.may_be_unconfirmed => Ok(()),
             Seen::Strong(revision) => {
                 self.write_unless_changed(&key, revision, Change::Delete).await
             }
@@ -194,11 +206,12 @@ impl Db<'_> {
         current: Lookup,
         expires_at: Option<WallTime>,
     ) -> Result<bool, Error> {
-        if current.value.is_some()
+        let exists = current.value.is_some();
+        if (exists || current.may_be_unconfirmed)
             && let Some(expires_at) = expires_at
             && self.has_passed(expires_at)?
         {
-            return self.remove_observed(key, current).await.map(|()| true);
+            return self.remove_observed(key, current).await.map(|()| exists);
         }
         let Some(mut value) = current.value else { return Ok(false) };
         match current.seen {

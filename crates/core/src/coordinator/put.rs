@@ -350,7 +350,9 @@ impl Put {
             Verdict::Met => {
                 let (context, mut replicas) =
                     (self.context.clone(), self.sets.replica_counts(self.n));
-                if cx.view.ring.as_ref().is_some_and(|ring| ring.has_several_regions()) {
+                if self.sets.region_confirms() > 1
+                    || cx.view.ring.as_ref().is_some_and(|ring| ring.has_several_regions())
+                {
                     replicas.regions = self.sets.confirmed_regions();
                 }
                 let (versions, row) = (self.versions, self.row.clone());

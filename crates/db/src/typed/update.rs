@@ -144,8 +144,7 @@ impl<'a> Updater<'a> {
         Ok(UpdateOutcome { before, after, ack: Some(ack) })
     }
 
-    /// Whether a removal must be written although its members are gone here. An earlier attempt may have timed out
-    /// before another region confirmed it.
+    /// Whether a removal must be written although its members are gone here.
     fn may_repeat_removal(&self, rows: &[GetResponse]) -> bool {
         self.db.waits_for_regions(self.key.bucket())
             && rows.iter().any(|row| !row.state.is_unwritten())

@@ -120,7 +120,7 @@ async fn expire(call: Call<'_>, format: TimeFormat) -> CommandResult {
         let option = String::from_utf8_lossy(option).to_ascii_uppercase();
         return Err(Failure::err(format!("{} {option} {REQUIRES_STRONG}", call.command.name)));
     }
-    let should_set = current.value.is_some() && conditions.allow(current.expires_at(), expires_at);
+    let should_set = !call.arg(1).is_empty() && conditions.allow(current.expires_at(), expires_at);
     Ok(Reply::flag(should_set && call.db.expire(call.key()?, current, Some(expires_at)).await?))
 }
 
@@ -128,7 +128,9 @@ async fn expire(call: Call<'_>, format: TimeFormat) -> CommandResult {
 async fn persist(call: Call<'_>) -> CommandResult {
     let current = call.find(call.arg(1)).await?;
     let had_expiry = current.expires_at().is_some();
-    Ok(Reply::flag(had_expiry && call.db.expire(call.key()?, current, None).await?))
+    let should_write =
+        had_expiry || current.value.is_some() && call.db.waits_for_regions(call.key()?.bucket());
+    Ok(Reply::flag(should_write && call.db.expire(call.key()?, current, None).await? && had_expiry))
 }
 
 /// `TTL key` and its variants. Returns -2 if the key doesn't exist, and -1 if it has no expiry.

@@ -70,14 +70,19 @@ async fn flush_database(
     let outcome = async {
         let view = call.db.node().view();
         let ring = view.ring.as_ref().ok_or_else(Failure::not_member)?;
-        let mut scan = Scan::new(ring, database::bucket(database), None);
+        let bucket = database::bucket(database);
+        let repeats_deletes = call.db.waits_for_regions(&bucket);
+        let mut scan = Scan::new(ring, bucket, None);
         while !scan.is_done() {
             let (page, now) = (scan.next_page(call.db, PAGE_SIZE).await?, call.now());
-            let live_entries: Vec<_> =
-                page.entries.into_iter().filter(|entry| is_live(entry, now)).collect();
+            let entries: Vec<_> = page
+                .entries
+                .into_iter()
+                .filter(|entry| repeats_deletes || is_live(entry, now))
+                .collect();
             let delete = |entry| delete_unless_newer(call, entry, deletion);
             let outcomes: Vec<_> =
-                stream::iter(live_entries).map(delete).buffered(CONCURRENT_KEYS).collect().await;
+                stream::iter(entries).map(delete).buffered(CONCURRENT_KEYS).collect().await;
             deleted += outcomes.iter().filter(|outcome| matches!(outcome, Ok(true))).count();
             count_changed(outcomes)?;
         }

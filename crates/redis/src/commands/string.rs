@@ -278,8 +278,9 @@ async fn getex(call: Call<'_>) -> CommandResult {
     };
     let current = call.find_string().await?;
     let reply = value_reply(&current);
-    if let Some(expires_at) =
-        expiry.filter(|at| current.value.is_some() && at.or(current.expires_at()).is_some())
+    if let Some(expires_at) = expiry.filter(|_| current.value.is_some())
+        && (expires_at.or(current.expires_at()).is_some()
+            || call.db.waits_for_regions(call.key()?.bucket()))
         && !call.db.expire(call.key()?, current, expires_at).await?
     {
         // The key expired after the read.
@@ -292,7 +293,7 @@ async fn getex(call: Call<'_>) -> CommandResult {
 async fn getdel(call: Call<'_>) -> CommandResult {
     let current = call.find_string().await?;
     let reply = value_reply(&current);
-    if current.value.is_some() {
+    if !call.arg(1).is_empty() {
         call.db.remove_observed(call.key()?, current).await?;
     }
     Ok(reply)

@@ -11,53 +11,31 @@ use stator_core::time::Deadline;
 use crate::http::path::{self, CONFIRM, KEY, PREFIX};
 use crate::http::problem::{Kind, Problem, kind};
 
+/// Lists the parameters that all reads and writes of objects take, between others.
+macro_rules! object_params {
+    ([$($before:expr),*], [$($after:expr),*]) => {
+        &[$($before,)* "r", "pr", "w", "pw", "dw", "node_confirms", "region_confirms", "quorum", "timeout", $($after),*]
+    };
+}
+
 /// Parameters of requests for one object, including its key.
-pub(super) const KEYED_PARAMS: &[&str] =
-    &["r", "pr", "w", "pw", "dw", "node_confirms", "region_confirms", "quorum", "timeout", KEY];
+pub(super) const KEYED_PARAMS: &[&str] = object_params!([], [KEY]);
 
 /// Parameters of a `GET` of one object.
-pub(super) const GET_PARAMS: &[&str] = &[
-    "tokens",
-    "r",
-    "pr",
-    "w",
-    "pw",
-    "dw",
-    "node_confirms",
-    "region_confirms",
-    "quorum",
-    "timeout",
-    "member",
-    "limit",
-    "after",
-    "order",
-    "min",
-    "max",
-    KEY,
-];
+pub(super) const GET_PARAMS: &[&str] =
+    object_params!(["tokens"], ["member", "limit", "after", "order", "min", "max", KEY]);
 
 /// Parameters of a `POST` to one object.
-pub(super) const POST_PARAMS: &[&str] = &[
-    "add",
-    "renew",
-    "r",
-    "pr",
-    "w",
-    "pw",
-    "dw",
-    "node_confirms",
-    "region_confirms",
-    "quorum",
-    "timeout",
-    KEY,
-];
+pub(super) const POST_PARAMS: &[&str] = object_params!(["add", "renew"], [KEY]);
+
+/// Parameters of a deletion by prefix.
+pub(super) const PREFIX_DELETE_PARAMS: &[&str] = object_params!([PREFIX], []);
 
 /// Parameters of requests that need only an object's name.
 pub(super) const NAME_PARAMS: &[&str] = &[KEY];
 
 /// Parameters for reading and writing objects.
-pub(super) const OBJECT_PARAMS: &[&str] =
-    &["r", "pr", "w", "pw", "dw", "node_confirms", "region_confirms", "quorum", "timeout"];
+pub(super) const OBJECT_PARAMS: &[&str] = object_params!([], []);
 
 /// The default time limit of administrative requests.
 pub(super) const ADMIN_TIMEOUT: Duration = Deadline::MAX_TIMEOUT;

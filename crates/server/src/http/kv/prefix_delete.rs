@@ -15,10 +15,7 @@ use crate::http::api_state::SharedApi;
 use crate::http::ndjson::{self, Source};
 use crate::http::path::{self, PREFIX, Target};
 use crate::http::problem::{HandlerResult, Intent, Problem, kind};
-use crate::http::query::{DbOptions, QueryParams};
-
-pub(in crate::http) const PARAMS: &[&str] =
-    &[PREFIX, "r", "pr", "w", "pw", "dw", "node_confirms", "region_confirms", "quorum", "timeout"];
+use crate::http::query::{DbOptions, PREFIX_DELETE_PARAMS, QueryParams};
 
 /// The maximum number of concurrent deletes.
 const BATCH_SIZE: usize = 32;
@@ -63,7 +60,7 @@ pub(super) async fn handle(
     bucket: BucketName,
     target: Target<'_>,
 ) -> HandlerResult {
-    let options = QueryParams::parse(target.query, PARAMS)?.db_options()?;
+    let options = QueryParams::parse(target.query, PREFIX_DELETE_PARAMS)?.db_options()?;
     let prefix = path::query_bytes(target.query, PREFIX)?.unwrap_or_default();
     ndjson::respond(PrefixDelete::new(api, bucket, prefix, options)?).await
 }
@@ -105,9 +102,9 @@ impl PrefixDelete {
             self.scan.rewind(self.last_key.clone());
         }
         if self.keys.is_empty() {
-            let mut entries =
-                self.scan.next_page(&self.api.db(self.options), Throttle::PAGE_SIZE).await?;
-            entries.retain(|entry| entry.outline.outlined_versions(clock::now()).values > 0);
+            let db = self.api.db(self.options);
+            let mut entries = self.scan.next_page(&db, Throttle::PAGE_SIZE).await?;
+            entries.retain(|entry| is_live(entry) || db.waits_for_regions(entry.key.bucket()));
             self.keys = entries.into_iter().rev().collect();
             self.listed_at = Instant::now();
         }
@@ -115,11 +112,14 @@ impl PrefixDelete {
         if let Some(last) = batch.last() {
             self.last_key = Some(last.key.key().clone());
         }
+        let were_live: Vec<bool> = batch.iter().map(is_live).collect();
         let results = join_all(batch.into_iter().map(|entry| self.delete(entry))).await;
-        self.progress.deleted +=
-            results.iter().filter(|result| matches!(result, Ok(true))).count() as u64;
-        for _ in results.iter().filter(|result| matches!(result, Ok(false))) {
-            *self.progress.spared.get_or_insert(0) += 1;
+        for (result, was_live) in results.iter().zip(were_live) {
+            match result {
+                Ok(true) if was_live => self.progress.deleted += 1,
+                Ok(false) if was_live => *self.progress.spared.get_or_insert(0) += 1,
+                _ => {}
+            }
         }
         // Report an indeterminate error in preference to a refusal.
         if let Some(error) = results
@@ -166,6 +166,10 @@ impl PrefixDelete {
         }
         db.write(entry.key, Mutation::Delete, Preconditions::default()).await.map(|_| true)
     }
+}
+
+fn is_live(entry: &ListEntry) -> bool {
+    entry.outline.outlined_versions(clock::now()).values > 0
 }
 
 impl Source for PrefixDelete {

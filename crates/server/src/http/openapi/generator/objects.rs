@@ -12,9 +12,8 @@ use super::parts::{
     text, typed, with_problems, with_query_params,
 };
 use crate::http::kv::listing;
-use crate::http::kv::prefix_delete;
 use crate::http::problem::{Intent, Kind, kind};
-use crate::http::query::OBJECT_PARAMS;
+use crate::http::query::{OBJECT_PARAMS, PREFIX_DELETE_PARAMS};
 
 const CONTEXT: &str = "An opaque, sealed context, in base64url.";
 const CONTEXT_EXAMPLE: &str = "AfNc4pVgT2kq";
@@ -308,7 +307,7 @@ fn delete_by_prefix() -> OperationBuilder {
     let delete = operation("objects", "Deletes the keys with a prefix.", "One by one, for as long as the client reads the response. Keys that are written meanwhile may stay.")
 .operation_id(Some("deleteByPrefix"))
 .parameter(parts::bucket());
-    let delete = with_query_params(delete, prefix_delete::PARAMS).response("200", lines);
+    let delete = with_query_params(delete, PREFIX_DELETE_PARAMS).response("200", lines);
     let extra_errors: &[Kind] =
         &[kind::OLD_NODES, kind::BUCKET_EMPTY, kind::PATH_MALFORMED, kind::BUCKET_TOO_LARGE];
     with_problems(delete, Intent::Write, &[extra_errors, PARAMS, WRITE])
