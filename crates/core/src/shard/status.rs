@@ -15,7 +15,7 @@ use crate::protocol::status::{
 };
 use crate::protocol::stored::{BucketPart, PartialUsage};
 use crate::quorum::QuorumSettings;
-use crate::repair::exchange::is_initiator;
+use crate::repair::exchange::{is_initiator, pairs};
 use crate::ring::{RegionId, Ring};
 use crate::shard::Shard;
 use crate::step::{Env, Phase};
@@ -153,7 +153,7 @@ impl Shard {
 
     /// The state of the replication to each other region.
     fn other_regions(&self) -> BTreeMap<RegionId, RegionStatus> {
-        let Shared { view, deliveries, .. } = &self.shared;
+        let Shared { view, deliveries, slot, .. } = &self.shared;
         let Some(ring) = view.ring.as_ref().filter(|ring| ring.has_several_regions()) else {
             return BTreeMap::new();
         };
@@ -164,10 +164,17 @@ impl Shard {
             .missed_counts()
             .iter()
             .map(|(&node, &undelivered)| (node, RegionStatus { undelivered, compared_at: None }));
-        let initiated =
-            self.tasks.schedule().sync_times().filter(|(pair, _)| is_initiator(view.me, *pair));
-        let compared = initiated
-            .map(|((_, node), at)| (node, RegionStatus { undelivered: 0, compared_at: Some(at) }));
+        let initiated = pairs(ring, view.me, slot.index, slot.count)
+            .filter(|&pair| is_initiator(view.me, pair));
+        let compared = initiated.map(|pair| {
+            (
+                pair.1,
+                RegionStatus {
+                    undelivered: 0,
+                    compared_at: Some(self.tasks.schedule().sync_time(pair)),
+                },
+            )
+        });
         for (node, status) in missed.chain(compared) {
             if let Some(total) = ring.region_of(node).and_then(|region| regions.get_mut(&region)) {
                 total.merge(status);

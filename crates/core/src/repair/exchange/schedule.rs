@@ -136,9 +136,9 @@ impl Schedule {
         self.last_in_sync.get(&pair).copied()
     }
 
-    /// For each pair, when it was last in sync, or else when it was first seen.
-    pub fn sync_times(&self) -> impl Iterator<Item = (Pair, Instant)> {
-        self.added_at.iter().map(|(&pair, &at)| (pair, self.last_in_sync(pair).unwrap_or(at)))
+    /// When a pair was last in sync, or else when a ring change added it, or else the node's start.
+    pub fn sync_time(&self, pair: Pair) -> Instant {
+        self.last_in_sync(pair).or_else(|| self.added_at.get(&pair).copied()).unwrap_or_default()
     }
 
     pub fn is_scheduled(&self, pair: Pair) -> bool {
