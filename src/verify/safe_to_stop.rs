@@ -135,12 +135,20 @@ impl CopyTracker {
         let reports: PartitionReports<'_> = partition_reports(survey);
         let responsive: BTreeSet<&str> =
             node_reports(&survey.nodes).map(|(name, _)| name).collect();
+        let is_down = |name: &str| {
+            survey.cluster.members.iter().any(|member| member.name == name && member.is_down())
+        };
         self.all_reported = true;
         self.in_sync.clear();
         for (&partition, replicas) in &reports {
             // A node that has just come back lists only itself, so use the longest list.
-            let lists = replicas.iter().filter_map(|(_, replica)| replica.in_sync.as_ref());
-            let in_sync = if let Some(longest) = lists.max_by_key(|nodes| nodes.len()) {
+            // In a split, take it from the side of the queried node.
+            let lists = replicas
+                .iter()
+                .filter_map(|(node, replica)| Some((!is_down(node), replica.in_sync.as_ref()?)));
+            let in_sync = if let Some((_, longest)) =
+                lists.max_by_key(|(is_up, nodes)| (*is_up, nodes.len()))
+            {
                 longest.iter().cloned().collect()
             } else {
                 self.all_reported = false;

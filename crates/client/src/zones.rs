@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::{MemberDocument, RegionDocument};
 use crate::human::natural_order;
 
 /// The largest cluster whose nodes are listed individually.
@@ -11,22 +10,6 @@ const MAX_LISTED_NODES: usize = 12;
 /// Whether a cluster of this many nodes is shown by zone.
 pub const fn is_large(nodes: usize) -> bool {
     nodes > MAX_LISTED_NODES
-}
-
-/// Puts each member's region before its zone, as in `eu/a`, since two regions may use the same names for zones.
-pub(crate) fn qualify(
-    members: &[MemberDocument],
-    regions: &[RegionDocument],
-) -> Vec<MemberDocument> {
-    let qualify =
-        |member: &MemberDocument| match regions.iter().find(|region| region.contains(member)) {
-            Some(region) => MemberDocument {
-                zone: format!("{}/{}", region.name, member.zone),
-                ..member.clone()
-            },
-            None => member.clone(),
-        };
-    members.iter().map(qualify).collect()
 }
 
 /// Groups `(zone, node)` pairs by zone, with the zones in natural order.

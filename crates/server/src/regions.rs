@@ -6,18 +6,14 @@ use stator_client::RegionDocument;
 use stator_core::membership::admin::MemberStatus;
 use stator_core::ring::view::View;
 
-/// The name of this node's region, which may still be joining.
-pub(crate) fn local_name<'a>(view: &View, members: &'a [MemberStatus]) -> &'a str {
-    members.iter().find(|member| member.id == view.me).map_or("", |member| &member.region)
-}
-
 /// The members that this node's clients may use (rule 32).
 pub(crate) fn local_members<'a>(
     view: &View,
     members: &'a [MemberStatus],
 ) -> impl Iterator<Item = &'a MemberStatus> + use<'a> {
-    let local = local_name(view, members);
-    members.iter().filter(move |member| member.region == local)
+    // The view has no name for a region that is still joining.
+    let local = members.iter().find(|member| member.id == view.me).map(|me| &me.region);
+    members.iter().filter(move |member| local.is_none_or(|local| member.region == *local))
 }
 
 /// Describes the ring's regions, oldest first, and then those that want to join or are leaving.

@@ -71,6 +71,15 @@ fn stop_is_safe_when_all_copies_are_in_sync() {
 }
 
 #[test]
+fn split_is_judged_from_the_queried_side() {
+    let far_side = || Some(replica(&["n2", "n3"]));
+    let mut split = survey([Some(replica(&["n1"])), far_side(), far_side()]);
+    split.cluster.members[1..].iter_mut().for_each(|member| member.state = "down".to_owned());
+    let messages = obstacle_messages(&[split], "n1");
+    assert!(messages[0].contains("would have 0 copies in sync"), "{messages:?}");
+}
+
+#[test]
 fn stop_is_unsafe_while_peer_is_down_or_lagging() {
     let down = || survey([Some(replica(&["n1", "n2"])), Some(replica(&["n1", "n2"])), None]);
     let expected =

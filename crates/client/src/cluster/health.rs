@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde::Serialize;
 use stator_core::ring::{Copies, tolerance};
 
+use super::regions::qualify_zones;
 use super::{
     AvailabilityDocument, BrokenLinkDocument, ClusterDocument, EnduresDocument, LossesDocument,
     MemberDocument, RegionDocument,
@@ -84,7 +85,7 @@ impl Health {
         let by_zone = departing.is_some() && zones::is_large(cluster.members.len());
         let wording = Wording { by_zone, departing: departing.unwrap_or_default() };
         let regions = availability.map_or(&[][..], |availability| &availability.regions);
-        let members = zones::qualify(&cluster.members, regions);
+        let members = qualify_zones(&cluster.members, regions);
         let mut members: Vec<MemberReport<'_>> = members
             .iter()
             .zip(reports)
@@ -367,7 +368,15 @@ impl Assessment<'_> {
                 nodes => format!("all {nodes} nodes are up, and all data is fully replicated"),
             });
         }
-        if problems.is_empty() {
+        if problems.is_empty()
+            && self.availability.is_some_and(|availability| !availability.buckets.is_empty())
+        {
+            problems
+                .push("some buckets ask for more replicas or regions than there are".to_owned());
+            actions.push(
+                "Lower their quorums or `region_confirms` with `stator bucket set`".to_owned(),
+            );
+        } else if problems.is_empty() {
             problems.push("some partitions have no complete copy".to_owned());
         }
         (problems.join("; "), actions.join(". "))
@@ -537,8 +546,9 @@ fn under_replicated(members: &[MemberReport<'_>]) -> Vec<DegradedPartition> {
         };
         let unreadable: Vec<&MemberDocument> =
             reports.iter().filter(omits_self).map(|(node, _)| *node).collect();
-        let best =
-            reports.iter().map(|(_, report)| *report).max_by_key(|report| report.in_sync.len())?;
+        // In a split, each side lists itself. Take the side of the queried node.
+        let (_, best) =
+            *reports.iter().max_by_key(|(node, report)| (!node.is_down(), report.in_sync.len()))?;
         let mut report = best.clone();
         report.in_sync.retain(|name| !unreadable.iter().any(|node| node.name == *name));
         let unreadable = unreadable.iter().filter(|node| !node.is_down()).count();

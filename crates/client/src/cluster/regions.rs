@@ -31,6 +31,22 @@ impl RegionDocument {
     }
 }
 
+/// Puts each member's region before its zone, as in `eu/a`, since two regions may use the same names for zones.
+pub(super) fn qualify_zones(
+    members: &[MemberDocument],
+    regions: &[RegionDocument],
+) -> Vec<MemberDocument> {
+    let qualify =
+        |member: &MemberDocument| match regions.iter().find(|region| region.contains(member)) {
+            Some(region) => MemberDocument {
+                zone: format!("{}/{}", region.name, member.zone),
+                ..member.clone()
+            },
+            None => member.clone(),
+        };
+    members.iter().map(qualify).collect()
+}
+
 #[derive(Deserialize)]
 struct Cluster {
     members: Vec<MemberDocument>,

@@ -48,7 +48,12 @@ impl Availability<'_> {
     /// Whether a put with the bucket's quorum succeeds.
     pub fn can_write(&self, bucket: &BucketName, partition: Partition) -> bool {
         let Some(placement) = self.placement(partition) else { return false };
-        let accepts = |node| self.is_up(node) && !self.full.contains(&node);
+        // An owner that has lost its store takes no writes until another has told it the round (rule 13).
+        let owners = &placement.read_ring.table[partition.index()];
+        let learns_round = owners.iter().any(|&owner| self.responds(owner, &placement, partition))
+            || owners.iter().all(|&owner| self.is_up(owner) || self.view.dead.contains(&owner));
+        let knows_round = |node| learns_round || !self.unreadable.contains(&(node, partition));
+        let accepts = |node| self.is_up(node) && !self.full.contains(&node) && knows_round(node);
         if bucket.is_strong() {
             return self.has_majority(&placement, partition, accepts);
         }
@@ -60,6 +65,25 @@ impl Availability<'_> {
         !matches!(running[..], [only] if self.full.contains(only))
             && has_write_quorum(&placement, self.view.region, partition, &properties, accepts)
             && has_enough_regions(self.view, &placement, partition, &properties, accepts)
+    }
+
+    /// Counts the partitions that would lose data if these nodes were `dead`, because other owners are being refilled:
+    /// no readable owner would be left or, with several regions, fewer than half of them.
+    pub fn count_lost_refills(&self, dead: &BTreeSet<NodeId>) -> usize {
+        let Some(ring) = &self.view.ring else { return 0 };
+        let is_lost = |&partition: &Partition| {
+            let ring = self.view.placement(ring, partition, None).read_ring;
+            let owners = &ring.table[partition.index()];
+            let living =
+                owners.iter().filter(|node| !dead.contains(node) && !self.view.dead.contains(node));
+            let readable = living
+                .clone()
+                .filter(|&&node| !self.unreadable.contains(&(node, partition)))
+                .count();
+            let needed = if ring.has_several_regions() { owners.len().div_ceil(2) } else { 1 };
+            readable < needed.min(living.count()) && owners.iter().any(|node| dead.contains(node))
+        };
+        ring.partitions.all().filter(is_lost).count()
     }
 
     fn has_majority(

@@ -5,6 +5,7 @@ pub(super) mod availability;
 pub(super) mod change;
 pub(super) mod members;
 pub(super) mod plan;
+pub(super) mod refills;
 pub(super) mod space;
 pub(super) mod status;
 
@@ -54,6 +55,7 @@ pub(super) async fn plan(api: SharedApi, request: Request) -> HandlerResult {
     let (view, shards) = (api.backend.view(), api.backend.inspect().await.total);
     let local = status::LocalStatus::new(&view, &shards);
     plan.warnings.extend(space::warnings(&api, &plan).await?);
+    refills::add_danger(&api, &mut plan).await?;
     let document = plan::document(&plan, &view, local.replica_bytes, shards.budget);
     Ok(json::response(StatusCode::OK, &document))
 }
@@ -93,6 +95,7 @@ pub(super) async fn commit(api: SharedApi, request: Request) -> HandlerResult {
         return Err(Problem::new(kind::BODY_MALFORMED, detail));
     };
     let give_up = change::parse_give_up(&document)?;
+    refills::check(&api, &give_up).await?;
     let version = RingVersion(version);
     let request = match parse_digest(&document)? {
         Some(digest) => AdminRequest::CommitReviewed { version, digest, give_up },

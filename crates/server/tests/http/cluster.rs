@@ -98,6 +98,7 @@ async fn cluster_status_format_is_stable() {
         "name": "n1", "id": "00000000000000a1", "address": "127.0.0.1:7410",
         "http": "127.0.0.1:7411", "resp": "", "zone": "z", "weight": 100, "state": "up",
         "phi": 0.5, "share": 1.0, "hints": 0, "ring_version": 1, "silent_ms": 12,
+        "region": "default",
     });
     assert_eq!(document["members"][0], expected);
     assert_eq!(document["members"][2]["state"], "joining");

@@ -29,10 +29,10 @@ async fn locate_returns_preference_list() {
         "partition": (token.get() >> 126) as u64,
         "ring_version": 1,
         "primaries": [
-            { "name": "n3", "id": "00000000000000c3", "state": "down" },
-            { "name": "n1", "id": "00000000000000a1", "state": "up" },
+            { "name": "n3", "id": "00000000000000c3", "state": "down", "region": "default" },
+            { "name": "n1", "id": "00000000000000a1", "state": "up", "region": "default" },
         ],
-        "fallbacks": [{ "name": "n2", "id": "00000000000000b2", "state": "up" }],
+        "fallbacks": [{ "name": "n2", "id": "00000000000000b2", "state": "up", "region": "default" }],
     });
     assert_eq!((response.status, response.json()), (200, expected));
 }

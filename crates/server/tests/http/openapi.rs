@@ -62,12 +62,19 @@ async fn client_types_round_trip_examples() {
     let spec = Description::fetch(&Api::open(Fake::new()).await).await.spec;
     for (actual, example) in [
         round_trip::<StalenessDocument>(&spec, "/v1/cluster/staleness"),
-        round_trip::<LocateDocument>(&spec, "/v1/locate/{bucket}/{key}"),
         round_trip::<HistoryDocument>(&spec, "/v1/node/history"),
         round_trip::<ReplicaDocument>(&spec, "/v1/replica/{bucket}/{key}"),
     ] {
         assert_eq!(actual, example);
     }
+    // The client's released type can't get a field for the region.
+    let (actual, mut example) = round_trip::<LocateDocument>(&spec, "/v1/locate/{bucket}/{key}");
+    for list in ["primaries", "fallbacks"] {
+        for node in example[list].as_array_mut().expect("a list") {
+            assert!(node.as_object_mut().and_then(|node| node.remove("region")).is_some());
+        }
+    }
+    assert_eq!(actual, example);
 }
 
 #[tokio::test]

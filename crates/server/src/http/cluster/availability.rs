@@ -34,6 +34,17 @@ fn silent_peers<'a>((_, report): &MemberReport<'a>) -> &'a [String] {
     report.map_or(&[], |(_, silent)| silent)
 }
 
+/// The replicas that a node reports as being refilled.
+pub(super) fn unreadable_replicas(
+    id: NodeId,
+    report: &NodeDocument,
+) -> impl Iterator<Item = (NodeId, Partition)> {
+    let entries = report.under_replicated.iter().flatten();
+    let lost =
+        entries.filter(|entry| report.not_counting > 0 && !entry.in_sync.contains(&report.name));
+    lost.map(move |entry| (id, Partition::new(entry.partition)))
+}
+
 /// Returns `None` if this node has no ring.
 pub(in crate::http) fn document(
     view: &View,
@@ -45,12 +56,7 @@ pub(in crate::http) fn document(
         members.iter().filter_map(|&(member, report)| Some((member.id, report?)))
     {
         full.extend(report.disk_reserved.then_some(id));
-        let lost = report
-            .under_replicated
-            .iter()
-            .flatten()
-            .filter(|entry| report.not_counting > 0 && !entry.in_sync.contains(&report.name));
-        unreadable.extend(lost.map(|entry| (id, Partition::new(entry.partition))));
+        unreadable.extend(unreadable_replicas(id, report));
     }
     // Any member may coordinate, so a partition fails if it fails at one of them.
     let running = || {

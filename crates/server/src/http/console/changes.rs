@@ -18,7 +18,7 @@ use super::content::Content;
 use super::form::Form;
 use super::{format, plot, survey};
 use crate::http::api_state::ApiState;
-use crate::http::cluster::space;
+use crate::http::cluster::{refills, space};
 use crate::http::problem::{Intent, Problem};
 use crate::http::query::ADMIN_TIMEOUT;
 use crate::member_state::state_name;
@@ -62,6 +62,9 @@ async fn fetch_plan(api: &ApiState) -> Result<Option<Plan>, String> {
     match api.backend.admin(AdminRequest::Plan, ADMIN_TIMEOUT).await {
         Ok(AdminResponse::Plan(mut plan)) => {
             plan.warnings.extend(space::warnings(api, &plan).await.unwrap_or_default());
+            refills::add_danger(api, &mut plan)
+                .await
+                .map_err(|problem| problem.detail().to_owned())?;
             Ok(Some(plan).filter(has_content))
         }
         Ok(_) => Err(Problem::unexpected_response(Intent::Read).detail().to_owned()),

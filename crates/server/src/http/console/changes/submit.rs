@@ -95,6 +95,7 @@ async fn commit(api: &ApiState, form: &Form) -> Result<&'static str, Problem> {
     let names = form.get("give_up").unwrap_or_default().split([',', ' ']);
     let give_up = names.filter(|name| !name.is_empty()).map(str::to_owned).collect();
     let version = RingVersion(version.into());
+    crate::http::cluster::refills::check(api, &give_up).await?;
     let request = match form.get("digest").and_then(|digest| digest.parse().ok()) {
         Some(digest) => AdminRequest::CommitReviewed { version, digest, give_up },
         None => AdminRequest::Commit { version, give_up },
