@@ -83,6 +83,72 @@ fn clients_see_one_region_and_can_wait_for_both() {
     );
 }
 
+/// The first attempt of each may have timed out after it took effect in one region.
+#[test]
+fn changes_that_seem_done_still_need_the_other_region() {
+    let mut cluster = two_regions();
+    let mut redis = Redis::connect(&cluster.nodes[0].resp);
+    assert_success(&cluster.nodes[0].cli(&["bucket", "set", "redis.0", "region_confirms=2"]));
+    for (command, reply) in [
+        ("SET gone a", "+OK"),
+        ("DEL gone", ":1"),
+        ("DEL gone", ":0"),
+        ("SET kept a", "+OK"),
+        ("PERSIST kept", ":0"),
+    ] {
+        assert_eq!(redis.command(command), reply, "{command}");
+    }
+    let delete =
+        |node: &Node| node.cli(&["delete", "carts", "o", "--prefix", "--region-confirms", "2"]);
+    assert!(assert_success(&delete(&cluster.nodes[0])).contains("1 key"));
+    cluster.nodes[2].kill();
+    cluster.wait_down(0, "n3");
+    cluster.wait_down(1, "n3");
+    for command in [
+        "DEL gone",
+        "GETDEL gone",
+        "EXPIRE gone 0",
+        "PERSIST kept",
+        "GETEX kept PERSIST",
+        "FLUSHDB",
+    ] {
+        let reply = redis.command(command);
+        assert!(reply.contains("1 of 2 regions"), "{command}: {reply}");
+    }
+    assert_eq!(redis.command("DEL unknown"), ":0");
+    assert!(!delete(&cluster.nodes[0]).status.success());
+}
+
+#[test]
+fn removing_the_sources_of_a_refill_needs_consent() {
+    let mut cluster = two_regions();
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    for node in &mut cluster.nodes[..2] {
+        node.lose_store();
+        node.start(&[]);
+    }
+    cluster.wait_down(0, "n3");
+    let eu = &cluster.nodes[0];
+    let status = stdout(&eu.cli(&["cluster", "status"]));
+    assert!(status.contains("Reads fail in 8 of 8 partitions, and writes in 8"), "{status}");
+    assert_success(&eu.cli(&["cluster", "remove", "--region", "us"]));
+    let plan = assert_success(&eu.cli(&["cluster", "plan"]));
+    assert!(
+        plan.starts_with("DANGER: other owners of 8 partitions") && plan.contains("--give-up n3"),
+        "{plan}"
+    );
+    let refusal = eu.cli(&["cluster", "commit", "--version", "5"]);
+    assert!(
+        !refusal.status.success() && stderr(&refusal).contains("DANGER"),
+        "{}",
+        stderr(&refusal)
+    );
+    cluster.nodes[2].start(&[]);
+    wait_until("eu is refilled", || {
+        (cluster.nodes[0].send(&Request::get("/v1/kv/carts/old")).body == b"apple").then_some(())
+    });
+}
+
 #[test]
 fn wrong_or_missing_region_stops_the_node() {
     let mut cluster = two_regions();
@@ -111,6 +177,9 @@ fn lost_region_is_reported_and_removed() {
     let refusal = stderr(&eu.cli(&["cluster", "remove", "--region", "us"]));
     assert!(refusal.contains("region us is not dead"), "{refusal}");
     cluster.nodes[2].kill();
+    cluster.nodes[0].stop();
+    cluster.nodes[0].start(&[]);
+    cluster.nodes[0].wait_ready();
     cluster.wait_down(0, "n3");
     let eu = &cluster.nodes[0];
     let status = assert_success(&eu.cli(&["cluster", "status"]));

@@ -122,6 +122,10 @@ impl Cluster {
         let Some(name) = &self.region else { return Ok(false) };
         let seed = self.view.lock().await.seed.clone();
         let mut regions = seed.regions().await?;
+        if regions.is_empty() {
+            return Err(Failure::usage("the node runs a version without regions")
+                .with_advice("leave out --region"));
+        }
         regions.retain(|region| region.in_service);
         if regions.iter().all(|region| region.name != *name) {
             let names = name_list(regions.iter().map(|region| &region.name));

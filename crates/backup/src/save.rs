@@ -136,6 +136,10 @@ async fn copy_cluster(
     let count = snapshot.nodes.values().map(|node| node.document.ring_partitions).max();
     let count = count.and_then(|count| PartitionCount::new(u32::try_from(count).ok()?).ok());
     let Some(partitions) = count else {
+        if let Some(region) = &cluster.region {
+            return Err(Failure::new(format!("no node of region {region} can be reached"))
+                .with_advice("name another region with --region"));
+        }
         return Err(Failure::new("the node is not a member of a cluster yet")
             .with_advice("see `stator cluster status`"));
     };

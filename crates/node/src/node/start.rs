@@ -190,7 +190,7 @@ fn reconcile_with_ring(config: &mut NodeConfig, identity: &Identity) -> Result<(
             )
         } else {
             format!(
-                "to rename the region, first run `stator cluster rename-region {configured}`, and commit"
+                "`stator cluster rename-region {configured}` renames the region, and a node that was down meanwhile must then start once without --region"
             )
         };
         return Err(StartError::Config(format!(

@@ -123,10 +123,10 @@ impl Membership {
             fact.map_or_else(Addresses::default, |fact| fact.addresses.clone())
         };
         let only_region = || {
-            self.facts
-                .ring()
-                .filter(|ring| !ring.has_several_regions())
-                .map(|ring| ring.region_names())
+            let ring = self.facts.ring().filter(|ring| !ring.has_several_regions())?;
+            // A node that has left may have been in another region.
+            (ring.regions[0].removals.is_none() || !ring.removed.contains(&id))
+                .then(|| ring.region_names())
         };
         MemberStatus {
             id,

@@ -275,20 +275,34 @@ fn region_without_stores_denies_nothing_and_learns_the_round() {
 
 #[test]
 fn joining_region_refuses_requests_until_it_has_all_data() {
-    run_regions(&[3], |drill| {
-        let cart = key("strict", "cart");
-        drill.set(0, &cart, "apple", Expiry::Never);
-        let nodes = add_region(drill);
-        let deadline = drill.world.now.after(Duration::from_mins(2));
-        loop {
-            match drill.get(nodes[0], &cart) {
-                Ok(text) => break assert_eq!(text, "apple"),
-                Err(error) => assert!(drill.world.now < deadline, "{error}"),
+    for cut_seconds in [0, 60] {
+        run_regions(&[3], |drill| {
+            let cart = key("strict", "cart");
+            drill.set(0, &cart, "apple", Expiry::Never);
+            let nodes = add_region(drill);
+            cut_off(drill, 1, cut_seconds);
+            drill.wait(cut_seconds);
+            let is_unsettled = |node: usize| {
+                drill.world.nodes[node]
+                    .member
+                    .as_ref()
+                    .is_some_and(|member| member.rings().1.is_some())
+            };
+            assert!(
+                cut_seconds == 0 || (0..3).all(is_unsettled),
+                "the change waits for all regions"
+            );
+            let deadline = drill.world.now.after(Duration::from_mins(2));
+            loop {
+                match drill.get(nodes[0], &cart) {
+                    Ok(text) => break assert_eq!(text, "apple"),
+                    Err(error) => assert!(drill.world.now < deadline, "{error}"),
+                }
+                drill.advance(Duration::from_millis(20));
             }
-            drill.advance(Duration::from_millis(20));
-        }
-        assert!(nodes.iter().all(|&node| drill.stores(node, &cart)));
-    });
+            assert!(nodes.iter().all(|&node| drill.stores(node, &cart)));
+        });
+    }
 }
 
 #[test]
