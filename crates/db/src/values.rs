@@ -24,7 +24,8 @@ pub struct Lookup {
     seen: Seen,
     /// Whether the key has the heads of two types, so that an empty collection may hide the other's members.
     has_two_types: bool,
-    /// Whether a removal must be written even without a value ([`Db::waits_for_regions`]).
+    /// Whether the key is deleted, and a removal must be written again ([`Db::waits_for_regions`]). That doesn't apply
+    /// to an expired value, which another region may have renewed.
     may_be_unconfirmed: bool,
     _reservation: Option<RequestBudget>,
 }
@@ -65,7 +66,7 @@ impl Db<'_> {
         let mut has_two_types = false;
         let response = db.read(|| self.read_operation(key, true)).await?;
         let may_be_unconfirmed = self.waits_for_regions(key.bucket())
-            && matches!(&response, Response::Get(reply) if !reply.state.is_unwritten());
+            && matches!(&response, Response::Get(reply) if !reply.state.is_unwritten() && !reply.state.has_values());
         let (value, seen) = match response {
             Response::Get(reply) if is_typed(&reply.state) => {
                 has_two_types = has_rival_heads(&reply.state);

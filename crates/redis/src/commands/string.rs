@@ -293,7 +293,7 @@ async fn getex(call: Call<'_>) -> CommandResult {
 async fn getdel(call: Call<'_>) -> CommandResult {
     let current = call.find_string().await?;
     let reply = value_reply(&current);
-    if !call.arg(1).is_empty() {
+    if current.value.is_some() {
         call.db.remove_observed(call.key()?, current).await?;
     }
     Ok(reply)
