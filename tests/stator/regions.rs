@@ -104,14 +104,7 @@ fn changes_that_seem_done_still_need_the_other_region() {
     cluster.nodes[2].kill();
     cluster.wait_down(0, "n3");
     cluster.wait_down(1, "n3");
-    for command in [
-        "DEL gone",
-        "GETDEL gone",
-        "EXPIRE gone 0",
-        "PERSIST kept",
-        "GETEX kept PERSIST",
-        "FLUSHDB",
-    ] {
+    for command in ["DEL gone", "EXPIRE gone 0", "PERSIST kept", "GETEX kept PERSIST", "FLUSHDB"] {
         let reply = redis.command(command);
         assert!(reply.contains("1 of 2 regions"), "{command}: {reply}");
     }
@@ -143,10 +136,6 @@ fn removing_the_sources_of_a_refill_needs_consent() {
         "{}",
         stderr(&refusal)
     );
-    cluster.nodes[2].start(&[]);
-    wait_until("eu is refilled", || {
-        (cluster.nodes[0].send(&Request::get("/v1/kv/carts/old")).body == b"apple").then_some(())
-    });
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use stator_core::coordinator::availability::Availability;
-use stator_core::membership::admin::{AdminError, AdminRequest, AdminResponse};
+use stator_core::membership::admin::{AdminError, AdminRequest, AdminResponse, MemberState};
 use stator_core::ring::Plan;
 
 use super::availability::unreadable_replicas;
@@ -22,12 +22,20 @@ pub(in crate::http) async fn add_danger(api: &ApiState, plan: &mut Plan) -> Resu
     }
     let cluster = peer::cluster(api).await?;
     let reports = node::survey(api, &cluster).await;
-    let reports = cluster
-        .members
-        .iter()
-        .zip(&reports)
-        .filter_map(|(member, report)| Some((member.id, &report.as_ref()?.node)));
-    let unreadable = reports.flat_map(|(id, report)| unreadable_replicas(id, report)).collect();
+    let mut unreadable = BTreeSet::new();
+    for (member, report) in cluster.members.iter().zip(&reports) {
+        match report {
+            Some(report) => unreadable.extend(unreadable_replicas(member.id, &report.node)),
+            // It may have lost its store too.
+            None if member.state == MemberState::Down
+                && view.ring.as_ref().is_some_and(|ring| ring.has_several_regions()) =>
+            {
+                unreadable
+                    .extend(plan.ring.partitions.all().map(|partition| (member.id, partition)));
+            }
+            None => {}
+        }
+    }
     let availability = Availability {
         view: &view,
         unreadable,
@@ -38,8 +46,8 @@ pub(in crate::http) async fn add_danger(api: &ApiState, plan: &mut Plan) -> Resu
     if partitions > 0 {
         plan.give_up.extend(dead);
         plan.warnings.insert(0, format!(
-            "DANGER: other owners of {partitions} partitions have lost their stores, and need the nodes that this removes to be \
-             refilled: acknowledged writes may be lost, or all data in them. If these nodes can be reached again, wait for that"
+            "DANGER: other owners of {partitions} partitions have lost their stores or are down, and may need the nodes that this \
+             removes: acknowledged writes may be lost, or all data in them. If any of these nodes can be reached again, wait for that"
         ));
     }
     Ok(partitions > 0)
