@@ -52,7 +52,7 @@ impl Availability<'_> {
         let owners = &placement.read_ring.table[partition.index()];
         let learns_round = owners.iter().any(|&owner| self.responds(owner, &placement, partition))
             || owners.iter().all(|&owner| self.is_up(owner) || self.view.dead.contains(&owner));
-        let knows_round = |node| learns_round || !self.unreadable.contains(&(node, partition));
+        let knows_round = |node| learns_round || self.responds(node, &placement, partition);
         let accepts = |node| self.is_up(node) && !self.full.contains(&node) && knows_round(node);
         if bucket.is_strong() {
             return self.has_majority(&placement, partition, accepts);

@@ -167,6 +167,31 @@ fn repeated_removal_still_waits_for_the_other_region() {
 }
 
 #[test]
+fn removal_of_an_expired_value_spares_its_distant_renewal() {
+    run_regions(&[3, 3], |drill| {
+        let session = key("redis.0", "session");
+        let expiry = drill.in_seconds(20);
+        drill.set(0, &session, "ann", Expiry::At(expiry));
+        drill.wait(1);
+        cut_off(drill, 1, 60);
+        let name = session.clone();
+        let is_renewed = drill
+            .call(3, async move |db| db.expire(name.clone(), db.find(&name).await?, None).await);
+        assert_eq!(is_renewed, Ok(true));
+        let quorum =
+            QuorumSettings { region_confirms: Some(Level::Count(2)), ..QuorumSettings::default() };
+        let name = session.clone();
+        drill.advance(Duration::from_millis(
+            expiry.as_millis() + 100 - drill.in_seconds(0).as_millis(),
+        ));
+        let is_removed = drill.call(0, async move |db| db.with_quorum(quorum).remove(name).await);
+        assert_eq!(is_removed, Ok(false));
+        drill.wait(90);
+        assert_eq!(drill.get(0, &session).as_deref(), Ok("ann"));
+    });
+}
+
+#[test]
 fn tombstone_stays_while_a_region_is_away() {
     run_regions(&[3, 3], |drill| {
         let cart = key("default", "cart");
