@@ -215,7 +215,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "region {{ $labels.region }} has not been in sync with another for five minutes"
-          reason: "The link is cut or too slow, or nodes are down. A region that is lost now takes more writes along."
+          reason: "The link is cut or too slow, or nodes are down. More writes would be lost with a region."
           action: "See `stator cluster status`, and check the network between the regions."
 
       - alert: StatorTreeDrifted

@@ -228,5 +228,5 @@ tests:
           - exp_labels: { severity: ticket, job: stator, region: ap }
             exp_annotations:
               summary: region ap has not been in sync with another for five minutes
-              reason: The link is cut or too slow, or nodes are down. A region that is lost now takes more writes along.
+              reason: The link is cut or too slow, or nodes are down. More writes would be lost with a region.
               action: See `stator cluster status`, and check the network between the regions.

@@ -124,7 +124,7 @@ fn regions(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Resul
     page.gauges(
         "stator_region_compared_age_seconds",
         "The longest time since a replica here and one in the other region were known to be in sync. The \
-         maximum over all nodes bounds the age of the writes that a lost region takes along.",
+         time counts from the start if they were not compared since.",
         regions.filter_map(|(region, status)| Some((region, now.since(status.compared_at?).as_secs_f64()))),
     )
 }
