@@ -178,6 +178,13 @@ fn hints_report(document: &NodeDocument) -> HintsReport {
 }
 
 impl ClusterView {
+    /// The node whose buckets and users are saved. During a cut, the seed may not know those of the chosen region.
+    pub(crate) fn settings_source(&self) -> &Client {
+        let mut clients = self.nodes.values().map(|node| &node.client);
+        let reads_seed = clients.clone().any(|client| client.endpoint() == self.seed.endpoint());
+        clients.next().filter(|_| self.survey.skips_distant && !reads_seed).unwrap_or(&self.seed)
+    }
+
     fn is_younger_than(&self, age: Duration) -> bool {
         self.polled_at.is_some_and(|at| at.elapsed() < age)
     }
