@@ -158,6 +158,9 @@ pub(crate) enum ClusterCommand {
         /// Confirm that the unreachable members are permanently gone
         #[arg(long, required = true)]
         force: bool,
+        /// Nodes whose data may be lost; required if the command says DANGER
+        #[arg(long, value_name = "NODE,…", value_delimiter = ',')]
+        give_up: Vec<String>,
         #[command(flatten)]
         connection: Connection,
     },

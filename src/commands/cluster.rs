@@ -82,7 +82,9 @@ pub(super) async fn run(command: ClusterCommand) -> CommandResult {
             rescue::run(&data, with_doubtful, connection).await
         }
         // clap refuses the command without `--force`.
-        ClusterCommand::Recover { force: _, connection } => recover(connection).await,
+        ClusterCommand::Recover { force: _, give_up, connection } => {
+            recover(&give_up, connection).await
+        }
         ClusterCommand::Weight { node, weight, connection } => {
             stage(StageRequest::Weight { node, weight }, connection).await
         }
@@ -187,13 +189,17 @@ async fn cancel(wait: Option<Duration>, connection: Connection) -> CommandResult
     Ok(Exit::Success)
 }
 
-async fn recover(connection: Connection) -> CommandResult {
+async fn recover(give_up: &[String], connection: Connection) -> CommandResult {
     if connection.endpoint.iter().map(|Endpoints(list)| list.len()).sum::<usize>() > 1 {
         return Err(Failure::usage("recover keeps only the members that one node can reach, and several endpoints are named")
             .with_advice("name the node that is to continue with --endpoint"));
     }
     let client = connection.admin_client().await?;
-    let response = client.recover().await?;
+    let response = if give_up.is_empty() {
+        client.recover().await?
+    } else {
+        client.recover_giving_up(give_up).await?
+    };
     if connection.json {
         output::json(&response)?;
     } else if let Some(version) = response.document.get("ring_version").and_then(Value::as_u64) {

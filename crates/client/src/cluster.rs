@@ -389,6 +389,12 @@ impl Client {
         self.post_action("recover", &json!({ "force": true }), COMMIT_TIMEOUT).await
     }
 
+    /// Like [`Self::recover`], but also if the remaining nodes still need these `nodes` for a refill.
+    pub async fn recover_giving_up(&self, nodes: &[String]) -> Result<Committed, ClientError> {
+        self.post_action("recover", &json!({ "force": true, "give_up": nodes }), COMMIT_TIMEOUT)
+            .await
+    }
+
     /// Starts cancelling the ring change in progress.
     pub async fn cancel(&self) -> Result<CancellationDocument, ClientError> {
         let call = self.admin_call(Method::POST, "/v1/cluster/cancel".to_owned(), &json!({}))?;

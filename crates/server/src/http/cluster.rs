@@ -69,7 +69,7 @@ pub(super) async fn stage(api: SharedApi, request: Request) -> HandlerResult {
     let cluster = cluster_status(&api, timeout, Intent::Write).await?;
     let changes = change::parse(&document, &cluster)?;
     for (staged, request) in changes.iter().cloned().enumerate() {
-        let response = api.administer(request, timeout).await;
+        let response = refills::stage(&api, request, &cluster, timeout).await;
         match response.map_err(|problem| problem.with_member("staged", json!(staged)))? {
             AdminResponse::Staged | AdminResponse::DeclaredDead { .. } => {}
             _ => return Err(Problem::unexpected_response(Intent::Write)),
@@ -95,7 +95,7 @@ pub(super) async fn commit(api: SharedApi, request: Request) -> HandlerResult {
         return Err(Problem::new(kind::BODY_MALFORMED, detail));
     };
     let give_up = change::parse_give_up(&document)?;
-    refills::check(&api, &give_up).await?;
+    refills::check_commit(&api, &give_up).await?;
     let version = RingVersion(version);
     let request = match parse_digest(&document)? {
         Some(digest) => AdminRequest::CommitReviewed { version, digest, give_up },
@@ -155,17 +155,19 @@ fn commit_response(response: AdminResponse) -> Result<Committed, Problem> {
     }
 }
 
-/// `POST /v1/cluster/recover`. Requires `{"force": true}`.
+/// `POST /v1/cluster/recover`. Requires `{"force": true}`, and `"give_up"` if the survivors still need a refill.
 pub(super) async fn recover(api: SharedApi, request: Request) -> HandlerResult {
     require_method(&request, &[Method::POST], "POST")?;
     let timeout = parse_timeout(&request)?;
     let document = read_body(&api, request).await?;
-    if document.len() != 1 || document.get("force") != Some(&Value::Bool(true)) {
+    let has_unknown_field = document.keys().any(|name| name != "force" && name != "give_up");
+    if has_unknown_field || document.get("force") != Some(&Value::Bool(true)) {
         let detail = "this removes a majority of the members from the ring: data that only they \
                       have is lost, and if they are still running, there will be two clusters; \
                       send {\"force\": true} if they are gone for good";
         return Err(Problem::new(kind::BODY_MALFORMED, detail));
     }
+    refills::check_recovery(&api, &change::parse_give_up(&document)?).await?;
     let document = commit_response(api.administer(AdminRequest::Recover, timeout).await?)?;
     Ok(json::response(StatusCode::ACCEPTED, &document))
 }

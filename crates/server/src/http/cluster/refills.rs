@@ -1,11 +1,16 @@
-//! Warns of a plan that removes dead owners while the remaining ones are being refilled. The membership can't, since
+//! Warns of the removal of dead owners while the remaining ones are being refilled. The membership can't, since
 //! only each node knows which of its replicas are readable.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use stator_core::coordinator::availability::Availability;
-use stator_core::membership::admin::{AdminError, AdminRequest, AdminResponse, MemberState};
-use stator_core::ring::Plan;
+use stator_core::identity::NodeId;
+use stator_core::membership::admin::{
+    AdminError, AdminRequest, AdminResponse, ClusterStatus, MemberState,
+};
+use stator_core::ring::view::{Suspicion, View};
+use stator_core::ring::{Plan, StagedChange};
 
 use super::availability::unreadable_replicas;
 use crate::http::api_state::ApiState;
@@ -13,13 +18,10 @@ use crate::http::problem::Problem;
 use crate::http::query::ADMIN_TIMEOUT;
 use crate::http::{node, peer};
 
-/// Adds the danger to the plan, if there is one. Returns whether there is.
-pub(in crate::http) async fn add_danger(api: &ApiState, plan: &mut Plan) -> Result<bool, Problem> {
+/// Describes the data that may be lost with the `dead` nodes, if there is any.
+async fn danger(api: &ApiState, dead: &BTreeSet<NodeId>) -> Result<Option<String>, Problem> {
     let view = api.backend.view();
-    let dead = &plan.ring.dead - &view.dead;
-    if dead.is_empty() {
-        return Ok(false);
-    }
+    let Some(ring) = view.ring.as_ref().filter(|_| !dead.is_empty()) else { return Ok(None) };
     let cluster = peer::cluster(api).await?;
     let reports = node::survey(api, &cluster).await;
     let mut unreadable = BTreeSet::new();
@@ -27,11 +29,8 @@ pub(in crate::http) async fn add_danger(api: &ApiState, plan: &mut Plan) -> Resu
         match report {
             Some(report) => unreadable.extend(unreadable_replicas(member.id, &report.node)),
             // It may have lost its store too.
-            None if member.state == MemberState::Down
-                && view.ring.as_ref().is_some_and(|ring| ring.has_several_regions()) =>
-            {
-                unreadable
-                    .extend(plan.ring.partitions.all().map(|partition| (member.id, partition)));
+            None if view.suspected.contains_key(&member.id) && has_several_regions(&view) => {
+                unreadable.extend(ring.partitions.all().map(|partition| (member.id, partition)));
             }
             None => {}
         }
@@ -42,19 +41,30 @@ pub(in crate::http) async fn add_danger(api: &ApiState, plan: &mut Plan) -> Resu
         full: BTreeSet::new(),
         unreachable: BTreeSet::new(),
     };
-    let partitions = availability.count_lost_refills(&dead);
-    if partitions > 0 {
-        plan.give_up.extend(dead);
-        plan.warnings.insert(0, format!(
-            "DANGER: other owners of {partitions} partitions have lost their stores or are down, and may need the nodes that this \
-             removes: acknowledged writes may be lost, or all data in them. If any of these nodes can be reached again, wait for that"
-        ));
-    }
-    Ok(partitions > 0)
+    let partitions = availability.count_lost_refills(dead);
+    Ok((partitions > 0).then(|| format!(
+        "DANGER: other owners of {partitions} partitions have lost their stores or are down, and may need the nodes that this \
+         removes: acknowledged writes may be lost, or all data in them. If any of these nodes can be reached again, wait for that"
+    )))
+}
+
+/// Whether the ring has several regions, or had before the change in progress.
+fn has_several_regions(view: &View) -> bool {
+    let old_ring = view.transition.as_ref().map(|change| change.from());
+    view.ring.iter().chain(old_ring).any(|ring| ring.has_several_regions())
+}
+
+/// Adds the danger to the plan, if there is one. Returns whether there is.
+pub(in crate::http) async fn add_danger(api: &ApiState, plan: &mut Plan) -> Result<bool, Problem> {
+    let dead = &plan.ring.dead - &api.backend.view().dead;
+    let Some(danger) = danger(api, &dead).await? else { return Ok(false) };
+    plan.give_up.extend(dead);
+    plan.warnings.insert(0, danger);
+    Ok(true)
 }
 
 /// Fails if the staged changes have that danger, unless the operator has `accepted` the loss of the nodes.
-pub(in crate::http) async fn check(
+pub(in crate::http) async fn check_commit(
     api: &ApiState,
     accepted: &BTreeSet<String>,
 ) -> Result<(), Problem> {
@@ -69,14 +79,68 @@ pub(in crate::http) async fn check(
     else {
         return Ok(());
     };
-    let is_dangerous = add_danger(api, &mut plan).await?;
-    let names: Vec<String> = plan.give_up.iter().map(|&id| node::name_of(&view, id)).collect();
-    let mut nodes = plan.give_up.iter().zip(&names);
-    if !is_dangerous
-        || nodes.all(|(id, name)| accepted.contains(name) || accepted.contains(&id.to_string()))
-    {
+    if !add_danger(api, &mut plan).await? {
         return Ok(());
     }
     plan.warnings.retain(|warning| warning.starts_with("DANGER"));
-    Err(Problem::from_admin(&AdminError::Danger { dangers: plan.warnings, names }))
+    require_consent(&view, &plan.give_up, plan.warnings, accepted)
+}
+
+/// Like [`check_commit`], for a forced recovery. With one region, `force` itself accepts that loss.
+pub(super) async fn check_recovery(
+    api: &ApiState,
+    accepted: &BTreeSet<String>,
+) -> Result<(), Problem> {
+    let view = api.backend.view();
+    let down = view.suspected.iter().filter(|(_, suspicion)| **suspicion == Suspicion::Down);
+    let down: BTreeSet<NodeId> = down.map(|(node, _)| *node).collect();
+    check_dead(api, &(&down - &view.dead), accepted).await
+}
+
+/// Stages a change. The removal of a leaving node needs no commit, so it is checked here.
+pub(in crate::http) async fn stage(
+    api: &ApiState,
+    request: AdminRequest,
+    cluster: &ClusterStatus,
+    timeout: Duration,
+) -> Result<AdminResponse, Problem> {
+    if let AdminRequest::Stage { node, change: StagedChange::RemoveDead } = request
+        && cluster
+            .members
+            .iter()
+            .any(|member| (member.id, member.state) == (node, MemberState::Leaving))
+    {
+        check_dead(api, &[node].into(), &BTreeSet::new()).await?;
+    }
+    api.administer(request, timeout).await
+}
+
+async fn check_dead(
+    api: &ApiState,
+    dead: &BTreeSet<NodeId>,
+    accepted: &BTreeSet<String>,
+) -> Result<(), Problem> {
+    let view = api.backend.view();
+    if has_several_regions(&view)
+        && let Some(danger) = danger(api, dead).await?
+    {
+        return require_consent(&view, dead, vec![danger], accepted);
+    }
+    Ok(())
+}
+
+fn require_consent(
+    view: &View,
+    nodes: &BTreeSet<NodeId>,
+    dangers: Vec<String>,
+    accepted: &BTreeSet<String>,
+) -> Result<(), Problem> {
+    let names: Vec<String> = nodes.iter().map(|&id| node::name_of(view, id)).collect();
+    let is_accepted = |(id, name): (&NodeId, &String)| {
+        accepted.contains(name) || accepted.contains(&id.to_string())
+    };
+    if nodes.iter().zip(&names).all(is_accepted) {
+        return Ok(());
+    }
+    Err(Problem::from_admin(&AdminError::Danger { dangers, names }))
 }

@@ -13,7 +13,7 @@ use super::super::{check_token, layout, read_form};
 use super::ChangesParams;
 use crate::access::Requirement;
 use crate::http::api_state::ApiState;
-use crate::http::cluster::change;
+use crate::http::cluster::{change, refills};
 use crate::http::peer;
 use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::query::ADMIN_TIMEOUT;
@@ -56,7 +56,7 @@ async fn stage(api: &ApiState, form: &Form) -> Result<&'static str, Problem> {
     let cluster = peer::cluster(api).await?;
     let mut outcome = "staged";
     for request in change::parse(&document(form)?, &cluster)? {
-        match api.administer(request, ADMIN_TIMEOUT).await? {
+        match refills::stage(api, request, &cluster, ADMIN_TIMEOUT).await? {
             AdminResponse::Staged => {}
             AdminResponse::DeclaredDead { .. } => outcome = "dead",
             _ => return Err(Problem::unexpected_response(Intent::Write)),
@@ -95,7 +95,7 @@ async fn commit(api: &ApiState, form: &Form) -> Result<&'static str, Problem> {
     let names = form.get("give_up").unwrap_or_default().split([',', ' ']);
     let give_up = names.filter(|name| !name.is_empty()).map(str::to_owned).collect();
     let version = RingVersion(version.into());
-    crate::http::cluster::refills::check(api, &give_up).await?;
+    refills::check_commit(api, &give_up).await?;
     let request = match form.get("digest").and_then(|digest| digest.parse().ok()) {
         Some(digest) => AdminRequest::CommitReviewed { version, digest, give_up },
         None => AdminRequest::Commit { version, give_up },

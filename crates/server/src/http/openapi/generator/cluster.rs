@@ -171,7 +171,8 @@ pub(super) fn recover() -> PathItems {
         json!({ "force": true }),
     )))
     .response("202", committed());
-    let extra_errors: &[Kind] = &[kind::MAJORITY_REACHABLE, kind::COMMIT_IN_PROGRESS];
+    let extra_errors: &[Kind] =
+        &[kind::MAJORITY_REACHABLE, kind::COMMIT_IN_PROGRESS, kind::DATA_LOSS];
     post("/v1/cluster/recover", "recoverCluster", recover, &[extra_errors, BODY])
 }
 

@@ -10,7 +10,7 @@ pub(super) fn schemas() -> impl Iterator<Item = (String, RefOr<Schema>)> {
         ("BackupChanges", backup_changes()),
         ("BucketChanges", bucket_changes()),
         ("CommitRequest", commit()),
-        ("RecoverRequest", object(&["force"], json!({ "force": { "type": "boolean" } }))),
+        ("RecoverRequest", recover()),
         ("RescueRequest", rescue()),
         ("RingChange", ring_change()),
         ("StageRequest", stage()),
@@ -137,6 +137,11 @@ fn commit() -> Value {
         "give_up": strings("The nodes whose data may be lost."),
     });
     object(&["version"], properties)
+}
+
+fn recover() -> Value {
+    let give_up = strings("The nodes whose data may be lost.");
+    object(&["force"], json!({ "force": { "type": "boolean" }, "give_up": give_up }))
 }
 
 fn rescue() -> Value {
