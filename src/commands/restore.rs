@@ -39,7 +39,7 @@ pub(super) async fn run(mut args: RestoreArgs) -> CommandResult {
     let mut bucket_renames = strong_replacements(&client, &backup, &parts).await?;
     bucket_renames.extend(parts.first().map(|part| part.bucket().clone()).zip(into));
     let restore = Arc::new(Restore {
-        client: client.clone(),
+        client: if args.dry_run { client.clone() } else { client.clone().with_confirmed_reads() },
         ring: args.connection.ring_client().await?,
         overwrite: args.replace || args.delete,
         deletes: args.delete,

@@ -95,16 +95,50 @@ fn changes_that_seem_done_still_need_the_other_region() {
         ("DEL gone", ":0"),
         ("SET kept a", "+OK"),
         ("PERSIST kept", ":0"),
+        ("SET brief a PX 1", "+OK"),
+        ("ZADD ranks 1 a 5 b", ":2"),
+        ("ZREMRANGEBYSCORE ranks 0 2", ":1"),
+        ("ZREMRANGEBYSCORE ranks 0 2", ":0"),
     ] {
         assert_eq!(redis.command(command), reply, "{command}");
     }
     let delete =
         |node: &Node| node.cli(&["delete", "carts", "o", "--prefix", "--region-confirms", "2"]);
     assert!(assert_success(&delete(&cluster.nodes[0])).contains("1 key"));
+    let path = |name: &str| cluster.dir.path().join(name).display().to_string();
+    let (backup, lines) = (path("backup"), path("orders.jsonl"));
+    let eu = &cluster.nodes[0];
+    assert_success(&eu.cli(&["bucket", "set", "orders", "region_confirms=2"]));
+    assert_success(&eu.cli(&["put", "orders", "1", "apple"]));
+    assert_success(&eu.cli(&["backup", &backup]));
+    assert_success(&eu.cli(&["export", "orders", &lines]));
+    let tools: [&[&str]; 2] = [&["restore", &backup, "orders"], &["import", "orders", &lines]];
+    for tool in tools {
+        assert_success(&eu.cli(tool));
+    }
+    let confirmed = || Request::get("/v1/kv/orders/1").header("Stator-Confirm", "regions");
+    assert_eq!(eu.send(&confirmed()).header("etag"), eu.send(&confirmed()).header("etag"));
     cluster.nodes[2].kill();
     cluster.wait_down(0, "n3");
     cluster.wait_down(1, "n3");
-    for command in ["DEL gone", "EXPIRE gone 0", "PERSIST kept", "GETEX kept PERSIST", "FLUSHDB"] {
+    let eu = &cluster.nodes[0];
+    assert_eq!(eu.send(&Request::get("/v1/kv/orders/1")).status, 200);
+    assert_eq!(eu.send(&confirmed()).status, 503);
+    let listing = Request::get("/v1/kv/redis.0?prefix=gone").header("Stator-Confirm", "regions");
+    assert_eq!(eu.send(&listing).status, 503);
+    for tool in tools {
+        assert!(!eu.cli(tool).status.success(), "{tool:?}");
+    }
+    for command in [
+        "DEL gone",
+        "GETDEL gone",
+        "EXPIRE gone 0",
+        "PERSIST kept",
+        "GETEX kept PERSIST",
+        "PEXPIRE brief 1",
+        "ZREMRANGEBYSCORE ranks 0 2",
+        "FLUSHDB",
+    ] {
         let reply = redis.command(command);
         assert!(reply.contains("1 of 2 regions"), "{command}: {reply}");
     }
@@ -136,6 +170,38 @@ fn removing_the_sources_of_a_refill_needs_consent() {
         "{}",
         stderr(&refusal)
     );
+}
+
+#[test]
+fn stopped_owner_may_also_need_the_removed_region() {
+    let mut cluster = two_regions();
+    cluster.nodes[2].kill();
+    cluster.wait_down(0, "n3");
+    assert_success(&cluster.nodes[0].cli(&["cluster", "remove", "--region", "us"]));
+    let plan = |cluster: &Cluster| assert_success(&cluster.nodes[0].cli(&["cluster", "plan"]));
+    wait_until("n2 has reported", || (!plan(&cluster).contains("DANGER")).then_some(()));
+    cluster.nodes[1].kill();
+    cluster.wait_down(0, "n2");
+    assert!(plan(&cluster).starts_with("DANGER: other owners"), "{}", plan(&cluster));
+}
+
+#[test]
+fn forced_recovery_without_the_sources_of_a_refill_needs_consent() {
+    let mut cluster = two_regions();
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    cluster.nodes[2].lose_store();
+    cluster.nodes[2].start(&[]);
+    let us = &cluster.nodes[2];
+    let recover = |flags: &[&str]| us.cli(&[&["cluster", "recover", "--force"], flags].concat());
+    wait_until("both nodes of eu are down", || {
+        let output = recover(&[]);
+        assert!(!output.status.success(), "{}", stdout(&output));
+        let refusal = stderr(&output);
+        (refusal.contains("DANGER") && refusal.contains("n1") && refusal.contains("n2"))
+            .then_some(())
+    });
+    assert!(!recover(&["--give-up", "n1"]).status.success());
+    assert_success(&recover(&["--give-up", "n1,n2"]));
 }
 
 #[test]

@@ -84,9 +84,14 @@ impl Call {
         Self { server_timeout: clamp_duration(server_timeout), ..self }
     }
 
-    fn writes_ordinary_bucket(&self) -> bool {
+    fn waits_for_regions(&self) -> bool {
         let bucket = self.path.strip_prefix("/v1/kv/");
-        self.effect == Effect::Write && bucket.is_some_and(|bucket| !bucket.starts_with("strong."))
+        let is_ordinary = bucket.is_some_and(|bucket| !bucket.starts_with("strong."));
+        if self.headers.contains_key(CONFIRM) {
+            is_ordinary || self.path == "/v1/batch"
+        } else {
+            is_ordinary && self.effect == Effect::Write
+        }
     }
 
     /// How long to wait for the response head. The server's timeout only starts once it has the whole body.
@@ -94,6 +99,8 @@ impl Call {
         self.server_timeout + GRACE_PERIOD + upload_time(self.body.len())
     }
 }
+
+const CONFIRM: &str = "stator-confirm";
 
 /// The extra time allowed for uploading `bytes`.
 pub(crate) const fn upload_time(bytes: usize) -> Duration {
@@ -109,6 +116,7 @@ pub struct Client {
     /// Set after the first 401 response. From then on, the token is sent with every request.
     needs_auth: Arc<AtomicBool>,
     failover: Option<Arc<Failover>>,
+    confirms_reads: bool,
 }
 
 impl Client {
@@ -135,7 +143,14 @@ impl Client {
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(Duration::from_secs(20))
             .build(connector);
-        Self { http, endpoint, admin_token: None, needs_auth: Arc::default(), failover: None }
+        Self {
+            http,
+            endpoint,
+            admin_token: None,
+            needs_auth: Arc::default(),
+            failover: None,
+            confirms_reads: false,
+        }
     }
 
     /// Adds failover endpoints. When the current node is unreachable or unresponsive, subsequent requests go
@@ -155,6 +170,12 @@ impl Client {
             .map(|endpoint| Self { admin_token: self.admin_token.clone(), ..Self::new(endpoint) });
         let failover = Failover::new(Self { failover: None, ..self.clone() }, others);
         Self { failover: Some(Arc::new(failover)), ..self }
+    }
+
+    /// Makes gets and listings wait until as many regions have their result as `region_confirms` demands of a write. Use
+    /// it to decide that a write can be skipped.
+    pub fn with_confirmed_reads(self) -> Self {
+        Self { confirms_reads: true, ..self }
     }
 
     /// The client that will send the next request.
@@ -205,19 +226,26 @@ impl Client {
         self.fetch_ok(Call::get("/readyz?strict=true".to_owned())).await.map(drop)
     }
 
+    /// Must precede a failover, whose clients don't have this setting.
+    fn add_confirm_header(&self, call: &mut Call) {
+        if self.confirms_reads && call.effect == Effect::Read {
+            call.headers.insert(CONFIRM, HeaderValue::from_static("regions"));
+        }
+    }
+
     /// Sends a request and waits for the response head. The future is boxed so that it is compiled once here,
     /// instead of in every dependent crate.
     pub(crate) fn send(
         &self,
-        call: Call,
+        mut call: Call,
     ) -> BoxFuture<'_, Result<Response<Incoming>, ClientError>> {
+        self.add_confirm_header(&mut call);
         if let Some(failover) = &self.failover {
             return Box::pin(failover.execute(move |client| client.send(call)));
         }
         Box::pin(async move {
-            let mut call = call;
             if let Some(regions) =
-                self.endpoint.region_confirms().filter(|_| call.writes_ordinary_bucket())
+                self.endpoint.region_confirms().filter(|_| call.waits_for_regions())
             {
                 call.path = Query::default()
                     .with("region_confirms", Some(regions.to_string()))
@@ -272,7 +300,8 @@ impl Client {
     }
 
     /// Sends a request and buffers the response, whatever its status.
-    pub(crate) async fn fetch(&self, call: Call) -> Result<Response<Bytes>, ClientError> {
+    pub(crate) async fn fetch(&self, mut call: Call) -> Result<Response<Bytes>, ClientError> {
+        self.add_confirm_header(&mut call);
         match &self.failover {
             Some(failover) => failover.execute(|client| Box::pin(client.collect(call))).await,
             None => self.collect(call).await,

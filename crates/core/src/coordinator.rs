@@ -38,6 +38,7 @@ use crate::step::StepContext;
 use crate::time::{Deadline, Instant, Now};
 
 pub use machine::{DeleteRequest, GetOrigin, Machine, Step};
+pub use put::regions::{distant_regions, region_confirms};
 use tally::Tally;
 
 impl StepContext<'_> {

@@ -78,6 +78,7 @@ pub(crate) use warmups::{
     InMemory, cached_versions, in_memory, index_progress, warm_changes, warm_keys, warm_list,
 };
 pub use warmups::{Need, warm_objects, warm_tokens};
+pub(crate) use write::merge_seen;
 pub use write::{MAX_SIBLING_BYTES, MintError, MintedWrite, Stamps, Write};
 
 pub use crate::object::StoreKey;

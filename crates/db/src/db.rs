@@ -68,6 +68,10 @@ impl<'a> Db<'a> {
         Self { budget, ..self.clone() }
     }
 
+    pub(crate) fn with_node(&self, node: &'a dyn Node) -> Self {
+        Self { node, ..self.clone() }
+    }
+
     pub const fn budget(&self) -> &'a RequestBudget {
         self.budget
     }
@@ -157,17 +161,6 @@ impl<'a> Db<'a> {
         mode.unwrap_or_default() == QuorumMode::Sloppy
             && self.quorum.r.is_none()
             && self.quorum.pr.is_none()
-    }
-
-    /// Whether writes wait for other regions. A change that seems done must then be written again, since an earlier
-    /// attempt may have timed out before another region confirmed it.
-    pub fn waits_for_regions(&self, bucket: &BucketName) -> bool {
-        let view = self.node.view();
-        let level =
-            || self.quorum.region_confirms.or(view.bucket(bucket).mutable.quorum.region_confirms);
-        view.ring.as_ref().is_some_and(|ring| ring.has_several_regions())
-            && !bucket.is_strong()
-            && !matches!(level(), None | Some(Level::One | Level::Count(1)))
     }
 
     /// When the bucket was last dropped, if that is known. A time from a clock that was ahead is ignored, since it would

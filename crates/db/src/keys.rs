@@ -191,7 +191,14 @@ impl KeyScan {
         let ring = view.ring_as_coordinator().ok_or(RequestError::NotMember)?;
         let (mut requests, mut tallies) = (BTreeMap::new(), Vec::new());
         for partition in ring.partitions.all() {
-            let plan = ReadPlan::for_listing(&view, ring, &self.bucket, partition, &db.quorum)?;
+            let plan = ReadPlan::for_listing(
+                &view,
+                ring,
+                view.region,
+                &self.bucket,
+                partition,
+                &db.quorum,
+            )?;
             let mut tally = Tally::new(plan.thresholds);
             let nodes = plan.primaries.iter().chain(plan.fallbacks);
             for &node in nodes.filter(|&&node| view.supports(node, Feature::OrderedListings)) {

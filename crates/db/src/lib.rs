@@ -13,6 +13,7 @@
 //! collections  sets, maps and other typed values, in any bucket
 //! strong       read-modify-write of a strong key, on a draft
 //! typed        the rows of a typed object in a bucket that is not strong
+//! regions      confirms the rows that a request has only read
 //! session      read-your-writes and monotonic reads
 //! rescue       which of a removed node's data may return
 //! scan         a bucket's keys in token order, page by page
@@ -32,6 +33,7 @@ pub mod json;
 mod keys;
 mod node;
 mod objects;
+mod regions;
 mod rescue;
 mod scan;
 mod session;
@@ -49,6 +51,7 @@ pub use error::{Error, HAS_SIBLINGS, MAX_REQUEST_BYTES, SizeLimit};
 pub use keys::KeyScan;
 pub use node::{KeyLock, Node};
 pub use objects::{Idempotency, Mutation, MutationOutcome, Preconditions, Put};
+pub use regions::ConfirmedReads;
 pub use rescue::{DoubtfulPolicy, ReplicaSummary, RescueOutcome, VersionVerdict, classify_version};
 pub use scan::{Scan, Throttle, ThrottledScan};
 pub use strong::{Draft, Watch};

@@ -11,7 +11,7 @@ use stator_core::time::WallTime;
 use stator_core::types::{Document, Kind, Tally, TypeError, Update};
 
 use crate::typed::{self, TypedObject};
-use crate::{Db, Error, Expiry, MAX_DOCUMENT_BYTES, UpdateOutcome, json};
+use crate::{ConfirmedReads, Db, Error, Expiry, MAX_DOCUMENT_BYTES, UpdateOutcome, json};
 
 /// A request to store a value. `expiry` overrides the expiry in the value's metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,6 +83,13 @@ impl Db<'_> {
             return Ok(reply);
         }
         Box::pin(self.load_full_value(key, reply)).await
+    }
+
+    /// Like [`Self::get`], but waits until as many regions have the result as a write would need.
+    pub async fn get_confirmed(&self, key: &ObjectKey) -> Result<GetResponse, Error> {
+        let reads = ConfirmedReads::new(self);
+        let reply = reads.db().get(key).await?;
+        reads.confirm().await.map(|()| reply)
     }
 
     /// If `reply` holds the head of a typed object, replaces it with the full value.
@@ -166,12 +173,27 @@ impl Db<'_> {
             Mutation::Update(update, expiry) => (update, expiry),
         };
         let update = make_idempotent(update, idempotency)?;
-        let mut outcome = Box::pin(self.update(&key, &update, expiry)).await?;
+        let mut outcome = Box::pin(self.update_confirmed(&key, &update, expiry)).await?;
         // A retried increment may find that the counter has since been deleted. Report zero in that case.
         if update.kind() == Kind::Counter {
             outcome.after.get_or_insert(Document::Counter(Amount::default()));
         }
         Ok(MutationOutcome::Typed(outcome))
+    }
+
+    /// Updates a typed value. A removal may find its members gone, and must still wait for other regions.
+    async fn update_confirmed(
+        &self,
+        key: &ObjectKey,
+        update: &Update,
+        expiry: Expiry,
+    ) -> Result<UpdateOutcome, Error> {
+        if !self.waits_for_regions(key.bucket()) {
+            return self.update(key, update, expiry).await;
+        }
+        let reads = ConfirmedReads::new(self);
+        let outcome = Box::pin(reads.db().update(key, update, expiry)).await?;
+        Box::pin(reads.confirm()).await.map(|()| outcome)
     }
 
     /// Sends a mutation to a strong key's owners, which apply it without a prior read.

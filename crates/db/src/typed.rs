@@ -279,6 +279,7 @@ impl<'a> TypedObject<'a> {
                     key: self.key.key().clone(),
                     round,
                     query: query.cloned(),
+                    region: None,
                 }),
             };
             match self.list(db, request).await {

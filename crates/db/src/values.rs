@@ -24,9 +24,6 @@ pub struct Lookup {
     seen: Seen,
     /// Whether the key has the heads of two types, so that an empty collection may hide the other's members.
     has_two_types: bool,
-    /// Whether the key is deleted, and a removal must be written again ([`Db::waits_for_regions`]). That doesn't apply
-    /// to an expired value, which another region may have renewed.
-    may_be_unconfirmed: bool,
     _reservation: Option<RequestBudget>,
 }
 
@@ -39,13 +36,8 @@ enum Seen {
 
 impl Lookup {
     /// The result for an invalid key, which can't exist.
-    pub const MISSING: Self = Self {
-        value: None,
-        seen: Seen::Plain(None),
-        has_two_types: false,
-        may_be_unconfirmed: false,
-        _reservation: None,
-    };
+    pub const MISSING: Self =
+        Self { value: None, seen: Seen::Plain(None), has_two_types: false, _reservation: None };
 
     pub fn expires_at(&self) -> Option<WallTime> {
         self.value.as_ref()?.metadata.expires_at
@@ -65,8 +57,6 @@ impl Db<'_> {
         let db = self.with_budget(&scope);
         let mut has_two_types = false;
         let response = db.read(|| self.read_operation(key, true)).await?;
-        let may_be_unconfirmed = self.waits_for_regions(key.bucket())
-            && matches!(&response, Response::Get(reply) if !reply.state.is_unwritten() && !reply.state.has_values());
         let (value, seen) = match response {
             Response::Get(reply) if is_typed(&reply.state) => {
                 has_two_types = has_rival_heads(&reply.state);
@@ -84,7 +74,7 @@ impl Db<'_> {
             }
             _ => return Err(Error::UnexpectedResponse),
         };
-        Ok(Lookup { value, seen, has_two_types, may_be_unconfirmed, _reservation: Some(scope) })
+        Ok(Lookup { value, seen, has_two_types, _reservation: Some(scope) })
     }
 
     /// Reads a key's value without the context needed to write it back. Its memory stays reserved until the
@@ -170,9 +160,7 @@ impl Db<'_> {
             Lookup { value: None, has_two_types: true, .. } => {
                 self.delete(key, None).await.map(|_| false)
             }
-            current @ Lookup { value: None, .. } => {
-                self.remove_observed(key, current).await.map(|()| false)
-            }
+            Lookup { value: None, .. } => Ok(false),
             // This also deletes a newer value that the read has missed.
             Lookup { seen: Seen::Plain(context), .. } => {
                 self.delete(key, context).await.map(|_| true)
@@ -185,7 +173,7 @@ impl Db<'_> {
     /// typed object.
     pub async fn remove_observed(&self, key: ObjectKey, current: Lookup) -> Result<(), Error> {
         match current.seen {
-            _ if current.value.is_none() && !current.may_be_unconfirmed => Ok(()),
+            _ if current.value.is_none() => Ok(()),
             Seen::Strong(revision) => {
                 self.write_unless_changed(&key, revision, Change::Delete).await
             }
@@ -207,12 +195,11 @@ impl Db<'_> {
         current: Lookup,
         expires_at: Option<WallTime>,
     ) -> Result<bool, Error> {
-        let exists = current.value.is_some();
-        if (exists || current.may_be_unconfirmed)
+        if current.value.is_some()
             && let Some(expires_at) = expires_at
             && self.has_passed(expires_at)?
         {
-            return self.remove_observed(key, current).await.map(|()| exists);
+            return self.remove_observed(key, current).await.map(|()| true);
         }
         let Some(mut value) = current.value else { return Ok(false) };
         match current.seen {

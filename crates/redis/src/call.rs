@@ -6,9 +6,9 @@ use stator_core::access::{Denied, Permission};
 use stator_core::object::{BucketName, Key, NameError, ObjectKey};
 use stator_core::time::WallTime;
 use stator_core::types::{Document, Kind, Update};
-use stator_db::{Db, Draft, Expiry, Lookup, UpdateOutcome, has_members};
+use stator_db::{ConfirmedReads, Db, Draft, Expiry, Lookup, UpdateOutcome, has_members};
 
-use crate::{Command, CommandResult, Failure, Handler, Script, ScriptCommands, database};
+use crate::{Access, Command, CommandResult, Failure, Handler, Script, ScriptCommands, database};
 
 /// The number of keys that one command processes concurrently.
 pub(crate) const CONCURRENT_KEYS: usize = 32;
@@ -51,6 +51,9 @@ impl Client<'_> {
         let call = Call::new(self, command, arguments);
         if call.is_strong() && (command.needs_draft)(arguments) && !call.arg(1).is_empty() {
             return Box::pin(call.run_atomically()).await;
+        }
+        if command.access == Access::Writes && self.db.has_several_regions() {
+            return Box::pin(call.run_confirmed()).await;
         }
         call.run().await
     }
@@ -98,6 +101,14 @@ impl<'a> Call<'a> {
             Handler::Function(function) => function(self).await,
             _ => Err(Failure::err(format!("{} needs a connection", self.command.name))),
         }
+    }
+
+    /// Runs a write that may find its work done, and must still wait for other regions.
+    async fn run_confirmed(self) -> CommandResult {
+        let reads = ConfirmedReads::new(self.db);
+        let reply = self.with_db(&reads.db()).run().await?;
+        reads.confirm().await?;
+        Ok(reply)
     }
 
     async fn run_atomically(self) -> CommandResult {

@@ -85,6 +85,11 @@ fn clear_local_fields(message: &mut ShardMessage) {
     {
         seen.generation = None;
     }
+    if let ShardMessage::List { body, .. } = message
+        && let Some(members) = &mut body.members
+    {
+        members.region = None;
+    }
 }
 
 fn manifest(message: &ShardMessage) -> Option<&Manifest> {

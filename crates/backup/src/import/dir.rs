@@ -138,7 +138,7 @@ impl SourceDir {
             ..Totals::default()
         };
         let import = Arc::new(Import {
-            client,
+            client: client.with_confirmed_reads(),
             bucket,
             dir,
             manifest,

@@ -95,7 +95,7 @@ pub(super) struct Store {
 impl Store {
     pub(super) fn new(client: Client, buckets: Buckets) -> Self {
         Self {
-            client,
+            client: client.with_confirmed_reads(),
             buckets,
             operation: "import",
             retries_updates: true,

@@ -32,17 +32,24 @@ impl Availability<'_> {
         if bucket.is_strong() {
             return self.has_majority(&placement, partition, |_| true);
         }
-        ReadPlan::new(self.view, &placement, bucket, partition, &QuorumSettings::default())
-            .is_ok_and(|plan| {
-                let count = |nodes: &[NodeId]| {
-                    nodes.iter().filter(|&&node| self.responds(node, &placement, partition)).count()
-                        as u8
-                };
-                // Fallbacks alone can't tell that a key doesn't exist.
-                let primaries = count(plan.primaries);
-                primaries >= plan.thresholds.primaries.max(1)
-                    && primaries + count(plan.fallbacks) >= plan.thresholds.total
-            })
+        ReadPlan::new(
+            self.view,
+            &placement,
+            self.view.region,
+            bucket,
+            partition,
+            &QuorumSettings::default(),
+        )
+        .is_ok_and(|plan| {
+            let count = |nodes: &[NodeId]| {
+                nodes.iter().filter(|&&node| self.responds(node, &placement, partition)).count()
+                    as u8
+            };
+            // Fallbacks alone can't tell that a key doesn't exist.
+            let primaries = count(plan.primaries);
+            primaries >= plan.thresholds.primaries.max(1)
+                && primaries + count(plan.fallbacks) >= plan.thresholds.total
+        })
     }
 
     /// Whether a put with the bucket's quorum succeeds.
@@ -52,15 +59,19 @@ impl Availability<'_> {
         let owners = &placement.read_ring.table[partition.index()];
         let learns_round = owners.iter().any(|&owner| self.responds(owner, &placement, partition))
             || owners.iter().all(|&owner| self.is_up(owner) || self.view.dead.contains(&owner));
-        let knows_round = |node| learns_round || self.responds(node, &placement, partition);
+        let properties = self.view.bucket(bucket);
+        let primaries =
+            placement.read_ring.primaries(self.view.region, partition, properties.fixed.n);
+        // The minter itself needs no round.
+        let quorum = properties.write_quorum(primaries.len() as u8, &QuorumSettings::default());
+        let mints_alone = !bucket.is_strong() && quorum.is_ok_and(|quorum| quorum.w() == 1);
+        let knows_round =
+            |node| learns_round || mints_alone || self.responds(node, &placement, partition);
         let accepts = |node| self.is_up(node) && !self.full.contains(&node) && knows_round(node);
         if bucket.is_strong() {
             return self.has_majority(&placement, partition, accepts);
         }
-        let properties = self.view.bucket(bucket);
         // A full primary passes its own clients' puts only to another primary.
-        let primaries =
-            placement.read_ring.primaries(self.view.region, partition, properties.fixed.n);
         let running: Vec<_> = primaries.iter().filter(|&&node| self.is_up(node)).collect();
         !matches!(running[..], [only] if self.full.contains(only))
             && has_write_quorum(&placement, self.view.region, partition, &properties, accepts)

@@ -102,7 +102,8 @@ impl Get {
         let placement = cx.view.placement(newest_ring, partition, required_epoch);
         let read_ring =
             cx.view.old_ring(placement.read_ring.version).or_else(|| cx.view.ring.clone());
-        let plan = ReadPlan::new(cx.view, &placement, key.bucket(), partition, quorum)?;
+        let plan =
+            ReadPlan::new(cx.view, &placement, cx.view.region, key.bucket(), partition, quorum)?;
         let ReadPlan { epoch, n, primaries, thresholds, .. } = plan;
         let ReadTargets { initial, spare } =
             ReadTargets::choose(RequestKind::Read, &plan, TieBreak::from(&key), cx)?;

@@ -56,9 +56,11 @@ impl List {
         ring: &Ring,
         cx: &mut StepContext<'_>,
     ) -> Result<(Self, ListProgress), RequestError> {
+        let region = request.members.as_ref().and_then(|members| members.region);
         let plan = ReadPlan::for_listing(
             cx.view,
             ring,
+            region.unwrap_or(cx.view.region),
             &request.bucket,
             request.partition,
             &request.quorum,

@@ -8,6 +8,7 @@
 //! Unhealthy primaries get a fallback immediately. Primaries that turn out to be unreachable or slow get one
 //! during the request.
 
+mod confirmation;
 mod fallbacks;
 pub(super) mod plan;
 pub(super) mod regions;
@@ -28,7 +29,9 @@ use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::message::{AckMode, AckStage, Purpose, ReplicateRefusal, ShardMessage};
 use crate::protocol::request::{NewValue, PutRequest, PutResponse, RequestError};
 use crate::quorum::{QuorumSettings, WriteQuorum};
-use crate::replica::{MAX_SIBLING_BYTES, MintError, MintedWrite, Replica, Waiter, Write};
+use crate::replica::{
+    Durability, MAX_SIBLING_BYTES, MintError, MintedWrite, Replica, Waiter, Write,
+};
 use crate::ring::Ring;
 use crate::ring::transfer::Epoch;
 use crate::ring::view::View;
@@ -52,8 +55,8 @@ pub struct Put {
     key: ObjectKey,
     partition: Partition,
     state: EncodedState,
-    /// The dot of this write.
-    dot: Dot,
+    /// The dot of this write, unless it only confirms a state.
+    dot: Option<Dot>,
     /// The collection round at which `state` was read.
     round: CollectRound,
     sets: WriteSets,
@@ -87,7 +90,12 @@ impl Put {
         cx.view.lifecycles.check(&request.key)?;
         let plan = plan_write(&request, ring, cx)?;
         let (region_confirms, distant) = plan_regions(&plan, &request.quorum, ring, cx)?;
-        let minted = mint(&info, &request, &plan, cx)?;
+        let (minted, durability) = match &request.value {
+            NewValue::Typed(change) if change.is_confirmation() => {
+                confirmation::store(&info, &request, change, &plan, cx)?
+            }
+            _ => (mint(&info, &request, &plan, cx)?, Durability::Pending),
+        };
         if !cx.view.buckets.contains_key(request.key.bucket()) {
             cx.out.push(Effect::BucketCreated(
                 request.key.bucket().clone(),
@@ -116,6 +124,9 @@ impl Put {
         });
         if region_confirms > 1 {
             put.sets.add_regions(&distant, region_confirms);
+        }
+        if durability == Durability::OnDisk {
+            put.sets.mark_durable(AckedCopy { holder: cx.view.me, hint_owner: None });
         }
         put.send_to_all(cx);
         if ring.has_several_regions() {
@@ -286,17 +297,19 @@ impl Put {
         let Ok(decoded) = state.as_ref().map(EncodedState::decode).transpose() else {
             return CatchUp::Unknown;
         };
-        let has_write =
-            decoded.is_some_and(|decoded: ObjectState| decoded.vector().covers(self.dot));
         // The minting primary retains a write's dot until the write is collected or the partition moves.
         let has_moved = self.sets.is_moving() || cx.view.epoch(self.partition) != self.epoch;
+        let has_stayed = !has_moved && self.sets.is_serving_primary(cx.view.me);
+        let has_write = decoded.is_some_and(|decoded: ObjectState| {
+            self.dot.map_or(has_stayed, |dot| decoded.vector().covers(dot))
+        });
         match state {
             _ if round < peer_round => CatchUp::Unknown,
             Some(state) if has_write => {
                 (self.state, self.round) = (state, round);
                 CatchUp::Resend
             }
-            _ if !has_moved && self.sets.is_serving_primary(cx.view.me) => CatchUp::Collected,
+            _ if has_stayed => CatchUp::Collected,
             _ => CatchUp::Unknown,
         }
     }
@@ -397,16 +410,13 @@ fn mint(
         None => Context::default(),
     };
     let properties = &plan.properties;
-    let rounds = &cx.replica.rounds;
-    let round = rounds.get(plan.partition);
+    let round = cx.replica.rounds.get(plan.partition);
     let write = Write {
         key: &request.key,
         partition: plan.partition,
         context,
         value: request.value.clone(),
-        is_read_stale: request
-            .value
-            .was_read_before(rounds.is_known(plan.partition).then_some(round)),
+        is_read_stale: is_read_stale(request, plan.partition, cx),
         undisputed_time: cx.view.dissenting_clock.map(|clock| cx.now.undisputed_time(Some(clock))),
         precedence: request.precedence,
         rule: properties.fixed.conflicts,
@@ -423,6 +433,11 @@ fn mint(
         }
     };
     minted.map_err(|error| to_request_error(error, round))
+}
+
+fn is_read_stale(request: &PutRequest, partition: Partition, cx: &StepContext<'_>) -> bool {
+    let rounds = &cx.replica.rounds;
+    request.value.was_read_before(rounds.is_known(partition).then(|| rounds.get(partition)))
 }
 
 /// Grows with `max_siblings`, so that an operator can restore an object that merges have made larger.

@@ -6,9 +6,9 @@ use crate::identity::NodeId;
 use crate::object::{BucketName, ConflictRule};
 use crate::protocol::request::RequestError;
 use crate::quorum::{QuorumMode, QuorumSettings};
-use crate::ring::Ring;
 use crate::ring::transfer::{Epoch, Placement};
 use crate::ring::view::View;
+use crate::ring::{RegionId, Ring};
 use crate::token::Partition;
 
 use super::tally::Thresholds;
@@ -33,20 +33,21 @@ impl<'a> ReadPlan<'a> {
     pub(super) fn new(
         view: &View,
         placement: &Placement<'a>,
+        region: RegionId,
         bucket: &BucketName,
         partition: Partition,
         options: &QuorumSettings,
     ) -> Result<Self, RequestError> {
         let properties = view.bucket(bucket);
         let n = properties.fixed.n;
-        let primaries = placement.read_ring.primaries(view.region, partition, n);
+        let primaries = placement.read_ring.primaries(region, partition, n);
         if primaries.is_empty() {
             // The region has left since the request began.
             return Err(RequestError::NotMember);
         }
         let quorum = properties.read_quorum(primaries.len() as u8, options)?;
         let fallbacks = match quorum.mode() {
-            QuorumMode::Sloppy => placement.read_ring.fallbacks(view.region, partition, n),
+            QuorumMode::Sloppy => placement.read_ring.fallbacks(region, partition, n),
             QuorumMode::Strict => &[],
         };
         Ok(Self { epoch: placement.epoch, n, primaries, fallbacks, thresholds: quorum.into() })
@@ -57,13 +58,14 @@ impl<'a> ReadPlan<'a> {
     pub fn for_listing(
         view: &'a View,
         ring: &'a Ring,
+        region: RegionId,
         bucket: &BucketName,
         partition: Partition,
         options: &QuorumSettings,
     ) -> Result<Self, RequestError> {
         let placement = view.placement(ring, partition, None);
         let strict = QuorumSettings { mode: Some(QuorumMode::Strict), ..*options };
-        let mut plan = Self::new(view, &placement, bucket, partition, &strict)?;
+        let mut plan = Self::new(view, &placement, region, bucket, partition, &strict)?;
         if bucket.is_strong() {
             let owners = &placement.read_ring.table[partition.index()];
             if placement.read_ring.has_several_regions() {

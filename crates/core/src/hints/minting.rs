@@ -41,6 +41,6 @@ impl Hints {
         let hint = Hint { owner, key, state: encoded.clone(), stored_at };
         let ticket = self.put(hint_key, partition, hint, existing.as_ref(), writer);
         writer.commits.wait(ticket, waiter);
-        Ok(MintedWrite { dot, encoded, context, versions })
+        Ok(MintedWrite { dot: Some(dot), encoded, context, versions })
     }
 }

@@ -20,6 +20,7 @@ use crate::protocol::collect::CollectRound;
 use crate::protocol::keys::{KeysPage, KeysRequest};
 use crate::protocol::members::{IndexQuery, IndexResponse};
 use crate::quorum::{ImpossibleQuorum, QuorumSettings};
+use crate::ring::RegionId;
 use crate::strong::{Refusal, Work};
 use crate::time::Deadline;
 use crate::token::PartitionCount;
@@ -266,6 +267,8 @@ pub struct MemberListing {
     pub round: CollectRound,
     /// Queries the replicas' indexes instead of listing rows. Older releases ignore this and list rows.
     pub query: Option<IndexQuery>,
+    /// Reads this region's replicas instead of the coordinator's. Not sent to them.
+    pub region: Option<RegionId>,
 }
 
 /// A position in a listing: the stored key, which begins with the token.

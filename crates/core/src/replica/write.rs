@@ -46,7 +46,8 @@ pub struct Write<'a> {
 
 #[derive(Clone, Debug)]
 pub struct MintedWrite {
-    pub dot: Dot,
+    /// `None` for a confirmation, which mints nothing.
+    pub dot: Option<Dot>,
     /// The whole new state, encoded.
     pub encoded: EncodedState,
     /// The context for the writer's next put.
@@ -203,7 +204,7 @@ fn check_not_counter_base(
 
 /// Merges in the state that a typed change was based on, because the change can only replace entries that are
 /// present locally (safety rule 24).
-fn merge_seen(
+pub(crate) fn merge_seen(
     state: ObjectState,
     change: &Change,
     is_outdated: bool,
@@ -284,7 +285,7 @@ impl Replica {
         let mut versions = state.count_visible(wall);
         versions.values +=
             u32::from(is_plain && self.members(store).has_typed_sibling(key, &state, wall));
-        Ok(MintedWrite { dot, encoded, context, versions: versions.if_multiple() })
+        Ok(MintedWrite { dot: Some(dot), encoded, context, versions: versions.if_multiple() })
     }
 }
 

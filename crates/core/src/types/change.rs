@@ -93,6 +93,15 @@ impl Change {
         Self { seen: Some(seen), edits: vec![Edit::Clear(None)], ..Self::default() }
     }
 
+    /// Changes nothing, but waits until the put's quorums have a state that was read. The row need not be typed.
+    pub fn confirmation(seen: Seen) -> Self {
+        Self { seen: Some(seen), ..Self::default() }
+    }
+
+    pub const fn is_confirmation(&self) -> bool {
+        self.edits.is_empty() && self.seen.is_some() && self.head_stamps.is_none()
+    }
+
     /// Whether the change may replace a head's value, and so must first remove an expired one.
     fn updates_head(&self) -> bool {
         self.head_stamps.is_none() && !matches!(self.edits[..], [Edit::ConfirmHead(..)])

@@ -144,12 +144,6 @@ impl<'a> Updater<'a> {
         Ok(UpdateOutcome { before, after, ack: Some(ack) })
     }
 
-    /// Whether a removal must be written although its members are gone here.
-    fn may_repeat_removal(&self, rows: &[GetResponse]) -> bool {
-        self.db.waits_for_regions(self.key.bucket())
-            && rows.iter().any(|row| !row.state.is_unwritten())
-    }
-
     async fn update_members(&self, container: Container) -> Result<UpdateOutcome, Error> {
         let is_replace = matches!(self.update, Update::Set(_));
         let update = match self.update {
@@ -209,7 +203,7 @@ impl<'a> Updater<'a> {
                 || state.entries().iter().any(sets_expiry);
             unconfirmed_head = keeps_rank.then_some(state);
             outcome.ack = Some(ack);
-        } else if outcome.before.is_none() && !self.may_repeat_removal(&rows) {
+        } else if outcome.before.is_none() {
             return Ok(outcome);
         }
         let change_at = |index: usize| {

@@ -128,9 +128,7 @@ async fn expire(call: Call<'_>, format: TimeFormat) -> CommandResult {
 async fn persist(call: Call<'_>) -> CommandResult {
     let current = call.find(call.arg(1)).await?;
     let had_expiry = current.expires_at().is_some();
-    let should_write =
-        had_expiry || current.value.is_some() && call.db.waits_for_regions(call.key()?.bucket());
-    Ok(Reply::flag(should_write && call.db.expire(call.key()?, current, None).await? && had_expiry))
+    Ok(Reply::flag(had_expiry && call.db.expire(call.key()?, current, None).await?))
 }
 
 /// `TTL key` and its variants. Returns -2 if the key doesn't exist, and -1 if it has no expiry.

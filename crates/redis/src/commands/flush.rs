@@ -71,15 +71,12 @@ async fn flush_database(
         let view = call.db.node().view();
         let ring = view.ring.as_ref().ok_or_else(Failure::not_member)?;
         let bucket = database::bucket(database);
-        let repeats_deletes = call.db.waits_for_regions(&bucket);
         let mut scan = Scan::new(ring, bucket, None);
         while !scan.is_done() {
             let (page, now) = (scan.next_page(call.db, PAGE_SIZE).await?, call.now());
-            let entries: Vec<_> = page
-                .entries
-                .into_iter()
-                .filter(|entry| repeats_deletes || is_live(entry, now))
-                .collect();
+            let (entries, skipped): (Vec<_>, Vec<_>) =
+                page.entries.into_iter().partition(|entry| is_live(entry, now));
+            call.db.confirm_skipped(&skipped).await?;
             let delete = |entry| delete_unless_newer(call, entry, deletion);
             let outcomes: Vec<_> =
                 stream::iter(entries).map(delete).buffered(CONCURRENT_KEYS).collect().await;

@@ -279,8 +279,7 @@ async fn getex(call: Call<'_>) -> CommandResult {
     let current = call.find_string().await?;
     let reply = value_reply(&current);
     if let Some(expires_at) = expiry.filter(|_| current.value.is_some())
-        && (expires_at.or(current.expires_at()).is_some()
-            || call.db.waits_for_regions(call.key()?.bucket()))
+        && expires_at.or(current.expires_at()).is_some()
         && !call.db.expire(call.key()?, current, expires_at).await?
     {
         // The key expired after the read.

@@ -43,9 +43,10 @@ pub(crate) const WATCH_PERMISSIONS: &[Permission] = &[Permission::Read, Permissi
 fn required_permissions(operation: &Operation) -> &'static [Permission] {
     match operation {
         Operation::Get { .. } => &[Permission::Read],
-        Operation::Put(put) => match put.value {
+        Operation::Put(put) => match &put.value {
             NewValue::Value(_) => &[Permission::Write],
             NewValue::Tombstone => &[Permission::Delete],
+            NewValue::Typed(change) if change.is_confirmation() => &[Permission::Read],
             // A typed update also needs read permission, because the response contains the value.
             NewValue::Typed(_) => &[Permission::Read, Permission::Write],
         },

@@ -72,6 +72,7 @@ async fn parse_batch(
 ) -> Result<(Vec<ParsedOperation>, Reservation), Problem> {
     // Validate the query parameters up front, so that an error is reported once rather than per operation.
     params.quorum()?;
+    let confirms_reads = crate::http::kv::headers::confirms_read(headers)?;
     let BufferedBody { bytes, reservation } = body::read_batch(api, headers, content).await?;
     api.budget().spend(bytes.len()).await;
     let text = bytes.strip_prefix(body::BYTE_ORDER_MARK).unwrap_or(&bytes);
@@ -81,7 +82,7 @@ async fn parse_batch(
     let lines = BatchFormat::for_request(headers).split(text)?;
     let mut operations = Vec::with_capacity(lines.len());
     for (index, line) in lines.into_iter().enumerate() {
-        let result = ParsedOperation::parse(api, params, line);
+        let result = ParsedOperation::parse(api, params, line, confirms_reads);
         operations.push(result.map_err(|problem| problem.with_member("index", index.into()))?);
     }
     Ok((operations, reservation))

@@ -52,13 +52,12 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
     match *request.method() {
         Method::GET | Method::HEAD => {
             let params = QueryParams::parse(target.query, GET_PARAMS)?;
-            match params.get("member") {
-                _ if params.flag("tokens")? => Box::pin(strong::tokens(&api, key?, &params)).await,
-                _ if members::is_requested(&params) => {
-                    Box::pin(members::handle(&api, key?, &params)).await
-                }
-                Some(name) => Box::pin(typed::member(&api, key?, &params, name)).await,
-                None => get::get(&api, key?, &params, request.headers()).await,
+            if params.flag("tokens")? {
+                Box::pin(strong::tokens(&api, key?, &params)).await
+            } else if members::is_requested(&params) {
+                Box::pin(members::handle(&api, key?, &params, request.headers())).await
+            } else {
+                get::get(&api, key?, &params, request.headers()).await
             }
         }
         Method::PUT => Box::pin(put::put(&api, key?, request)).await,

@@ -7,10 +7,12 @@ use stator_core::identity::NodeId;
 use stator_core::protocol::effect::Effect;
 use stator_core::protocol::message::{Purpose, ShardMessage};
 use stator_core::protocol::request::PutResponse;
+use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::ring::{Ring, StagedChange};
 use stator_core::version::VersionVector;
 
 use super::World;
+use super::tasks::SimulatedNode;
 use crate::event::{Event, OperatorAction};
 use crate::faults::{FaultKind, MAX_REGION_CUT};
 use crate::history::Write;
@@ -228,6 +230,18 @@ impl World {
         }
     }
 
+    /// Confirms a random key in two regions. That must change nothing that the checkers can see.
+    pub(super) fn confirm_random_key(&mut self, random: usize) {
+        let key = self.history.keys[random % self.history.keys.len()].name.clone();
+        let quorum =
+            QuorumSettings { region_confirms: Some(Level::Count(2)), ..QuorumSettings::default() };
+        let confirm = move |node: SimulatedNode| async move {
+            node.db().with_quorum(quorum).get_confirmed(&key).await.is_ok()
+        };
+        let node = self.node_for_task(random / self.history.keys.len() % self.nodes.len());
+        self.spawn(node, confirm, |_, _| {});
+    }
+
     /// Whether a write's `dw` is the same in all regions. A `quorum` of two owners and of three is, for example, not.
     fn has_fixed_quorums(&self) -> bool {
         let sizes: BTreeSet<usize> =
@@ -242,7 +256,11 @@ impl World {
             let is_distant = |peer: NodeId| self.layout.site_of(peer) != self.layout.sites[node];
             let kind = match message {
                 ShardMessage::Read { key, .. } if !key.bucket().is_strong() => "a read",
-                ShardMessage::List { body, .. } if !body.bucket.is_strong() => "a listing",
+                ShardMessage::List { body, .. }
+                    if !body.bucket.is_strong() && body.quorum.region_confirms.is_none() =>
+                {
+                    "a listing"
+                }
                 ShardMessage::ForwardPut { .. } => "a forwarded put",
                 ShardMessage::Replicate { purpose: Purpose::Hint { .. }, .. } => "a hint",
                 _ => continue,

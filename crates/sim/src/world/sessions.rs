@@ -123,6 +123,10 @@ impl World {
         let (session, preferred) =
             (sessions.random_session(), sessions.rng.index(self.nodes.len()));
         let delay = sessions.rng.exponential(MEAN_INTERVAL);
+        if self.layout.has_regions {
+            let random = sessions.rng.index(1 << 20);
+            self.confirm_random_key(random);
+        }
         self.schedule(delay, Event::StartSession);
         let script = session.clone();
         self.spawn(

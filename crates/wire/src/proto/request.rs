@@ -142,6 +142,7 @@ impl TryFrom<ListRequestMessage> for ListRequest {
                 key,
                 round: CollectRound(message.round),
                 query,
+                region: None,
             }),
             bucket: bucket("list_request.bucket", message.bucket)?,
             partition: partition("list_request.partition", message.partition)?,

@@ -152,7 +152,7 @@ impl<'a, P: Progress> Session<'a, P> {
             (strong.is_none() && overlap > number(&target, "r")).then_some(overlap as u8);
         Ok(Self {
             writer: Writer {
-                client: client.clone(),
+                client: client.clone().with_confirmed_reads(),
                 ring,
                 store,
                 bucket: copy.target.clone(),
@@ -251,7 +251,7 @@ impl<'a, P: Progress> Session<'a, P> {
 
     /// Finds the keys that were deleted from the source while the copy had no position.
     async fn check_target_keys(&mut self) -> Result<(), Failure> {
-        let mut keys = self.copy.client.keys(&self.copy.target, KeysQuery::default());
+        let mut keys = self.writer.client.keys(&self.copy.target, KeysQuery::default());
         let (mut foreign_count, mut example) = (0, None);
         loop {
             let key = match files::next_key(&mut keys).await {

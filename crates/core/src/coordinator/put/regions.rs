@@ -18,7 +18,7 @@ use crate::token::Partition;
 
 /// The number of regions in which a put needs its quorum.
 #[inline]
-pub(in crate::coordinator) fn region_confirms(
+pub fn region_confirms(
     view: &View,
     properties: &BucketProperties,
     requested: &QuorumSettings,
@@ -30,7 +30,7 @@ pub(in crate::coordinator) fn region_confirms(
 }
 
 /// The other regions that can confirm a put.
-fn distant_regions(view: &View) -> impl Iterator<Item = RegionId> {
+pub fn distant_regions(view: &View) -> impl Iterator<Item = RegionId> {
     let regions = view.ring.iter().flat_map(|ring| &ring.regions).map(|region| region.id);
     regions.filter(|&region| region != view.region && view.is_in_service(region))
 }

@@ -185,7 +185,7 @@ fn sibling_and_local_actor_entries_are_not_pruned() {
     let tombstone = Sibling { content: Content::Tombstone, ..local.siblings()[0].clone() };
     // Supersede the locally minted sibling with a write from another actor.
     let dot = Dot { actor: ActorId::new(1), counter: 2 };
-    let seen = Context { dots: vec![minted.dot], ..Context::default() };
+    let seen = Context { dots: Vec::from_iter(minted.dot), ..Context::default() };
     local.write(ConflictRule::Siblings, &seen, Sibling { dot, content: value(), ..tombstone });
     assert_eq!(local.vector().len(), PRUNE_THRESHOLD + 1);
     fixture.store("mine", &local);

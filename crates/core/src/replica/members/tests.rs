@@ -79,6 +79,7 @@ impl SetFixture {
             limit: 10,
             quorum: QuorumSettings::default(),
             members: Some(MemberListing {
+                region: None,
                 key: self.head.key().clone(),
                 round: CollectRound::default(),
                 query: None,

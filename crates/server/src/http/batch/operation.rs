@@ -151,7 +151,7 @@ struct ObjectRequest {
 
 #[derive(Debug)]
 enum Action {
-    Get,
+    Get { confirms_reads: bool },
     Put(Box<Put>),
     Delete(Option<SealedContext>),
 }
@@ -160,12 +160,17 @@ impl ParsedOperation {
     /// Parses an operation, taking missing options from the batch's `params`. A malformed operation returns
     /// an error. An oversized or unsatisfiable operation parses successfully, and reports the error in its
     /// outcome.
-    pub(super) fn parse(api: &ApiState, params: &QueryParams, line: &str) -> Result<Self, Problem> {
+    pub(super) fn parse(
+        api: &ApiState,
+        params: &QueryParams,
+        line: &str,
+        confirms_reads: bool,
+    ) -> Result<Self, Problem> {
         let raw_operation: Written<'_> = serde_json::from_str(line).map_err(|error| {
             Problem::new(kind::BATCH_MALFORMED, format!("the operation is invalid: {error}"))
         })?;
         let intent = if raw_operation.op == Verb::Get { Intent::Read } else { Intent::Write };
-        let request = match raw_operation.into_request(api, params) {
+        let request = match raw_operation.into_request(api, params, confirms_reads) {
             Err(problem) if problem.status() == 400 => return Err(problem),
             request => request,
         };
@@ -185,11 +190,14 @@ impl ParsedOperation {
         };
         let db = api.db(options);
         let outcome = match action {
-            Action::Get => db
-                .get(&key)
-                .await
-                .map(|reply| Outcome::Read { key, reply })
-                .map_err(Problem::from_read),
+            Action::Get { confirms_reads } => {
+                let reply = if confirms_reads {
+                    Box::pin(db.get_confirmed(&key)).await
+                } else {
+                    db.get(&key).await
+                };
+                reply.map(|reply| Outcome::Read { key, reply }).map_err(Problem::from_read)
+            }
             Action::Put(put) => {
                 db.put(*put).await.map(Outcome::Written).map_err(Problem::from_write)
             }
@@ -206,6 +214,7 @@ impl Written<'_> {
         mut self,
         api: &ApiState,
         params: &QueryParams,
+        confirms_reads: bool,
     ) -> Result<ObjectRequest, Problem> {
         let value = self.take_value()?;
         let header_map = self.take_headers()?;
@@ -216,7 +225,7 @@ impl Written<'_> {
         let params = QueryParams::with_defaults(self.into_params(), params);
         let options = params.db_options()?;
         let action = match (verb, value) {
-            (Verb::Get, _) => Action::Get,
+            (Verb::Get, _) => Action::Get { confirms_reads },
             (Verb::Delete, _) => Action::Delete(headers::context(&header_map)?),
             (Verb::Put, None) => {
                 return Err(malformed("a put requires text, json or value (any bytes in base64)"));

@@ -27,8 +27,13 @@ pub(super) async fn get(
     headers: &HeaderMap,
 ) -> HandlerResult {
     reject_conditions(headers, &[IF_MATCH, IF_UNMODIFIED_SINCE])?;
-    let reply = api.db(params.db_options()?).get(&key).await.map_err(Problem::from_read)?;
-    respond(&key, &reply, headers, clock::now())
+    let db = api.db(params.db_options()?);
+    let reply = if headers::confirms_read(headers)? {
+        Box::pin(db.get_confirmed(&key)).await
+    } else {
+        db.get(&key).await
+    };
+    respond(&key, &reply.map_err(Problem::from_read)?, headers, clock::now())
 }
 
 /// Builds the response: a single value, all siblings, or a 404.

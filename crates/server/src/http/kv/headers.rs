@@ -23,6 +23,7 @@ pub(super) const VERSIONS: HeaderName = HeaderName::from_static("stator-versions
 pub(super) const DELETED: HeaderName = HeaderName::from_static("stator-deleted");
 pub(in crate::http) const TTL: HeaderName = HeaderName::from_static("stator-ttl");
 pub(super) const EXPIRES: HeaderName = HeaderName::from_static("stator-expires");
+const CONFIRM: HeaderName = HeaderName::from_static("stator-confirm");
 pub(in crate::http) const META: &str = "stator-meta-";
 
 /// The maximum total size of a value's content type and user metadata.
@@ -46,6 +47,18 @@ pub(in crate::http) fn context(headers: &HeaderMap) -> Result<Option<SealedConte
         )
     })?;
     Ok(Some(sealed))
+}
+
+/// Whether a read must wait until as many regions have its result as a write would need.
+pub(in crate::http) fn confirms_read(headers: &HeaderMap) -> Result<bool, Problem> {
+    match headers.get(CONFIRM) {
+        None => Ok(false),
+        Some(value) if value == "regions" => Ok(true),
+        Some(_) => Err(Problem::new(
+            kind::CONDITION_INVALID,
+            "the only value of Stator-Confirm is `regions`: send that, or leave the header out",
+        )),
+    }
 }
 
 fn invalid_context(detail: &str) -> Problem {

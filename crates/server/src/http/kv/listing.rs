@@ -27,8 +27,19 @@ use crate::http::path::{self, PREFIX, Target};
 use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::query::{DbOptions, QueryParams};
 
-pub(in crate::http) const PARAMS: &[&str] =
-    &[PREFIX, "order", "values", "limit", "after", "include", "r", "pr", "quorum", "timeout"];
+pub(in crate::http) const PARAMS: &[&str] = &[
+    PREFIX,
+    "order",
+    "values",
+    "limit",
+    "after",
+    "include",
+    "r",
+    "pr",
+    "region_confirms",
+    "quorum",
+    "timeout",
+];
 
 const PAGE_SIZE: u32 = Throttle::PAGE_SIZE;
 
@@ -67,6 +78,7 @@ pub(super) async fn handle(
         include: Include::parse(params.get("include"))?,
         key_format: KeyFormat::for_client(headers),
         with_values,
+        confirms_removals: super::headers::confirms_read(headers)?,
         remaining: params.number("limit", 1..=u64::MAX)?,
         throttle: Throttle::default(),
         entries: VecDeque::new(),
@@ -126,6 +138,8 @@ struct Listing {
     include: Include,
     key_format: KeyFormat,
     with_values: bool,
+    /// Whether other regions must confirm that the omitted keys are gone.
+    confirms_removals: bool,
     /// The number of lines left to send; `None` for no limit.
     remaining: Option<u64>,
     order: Order,
@@ -160,9 +174,14 @@ impl Listing {
                     .await?
             }
         };
-        let (fetched, now) = (entries.len(), clock::now());
-        self.entries.extend(entries.into_iter().filter(|entry| self.include.matches(entry, now)));
-        self.has_skipped = self.entries.len() < fetched;
+        let now = clock::now();
+        let (entries, skipped): (Vec<_>, Vec<_>) =
+            entries.into_iter().partition(|entry| self.include.matches(entry, now));
+        if self.confirms_removals {
+            db.confirm_skipped(&skipped).await?;
+        }
+        self.entries.extend(entries);
+        self.has_skipped = !skipped.is_empty();
         Ok(())
     }
 

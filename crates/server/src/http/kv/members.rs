@@ -8,14 +8,14 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use http::header::LAST_MODIFIED;
-use http::{HeaderName, HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use serde::Serialize;
 use stator_core::object::ObjectKey;
 use stator_core::protocol::request::GetResponse;
 use stator_core::types::{Document, Rank, Score, ScoreRange, parse_bound};
-use stator_db::{Error, json, outline};
+use stator_db::{ConfirmedReads, Db, Error, json, outline};
 
-use super::{get, headers};
+use super::{get, headers, typed};
 use crate::clock;
 use crate::http::api_state::ApiState;
 use crate::http::problem::{HandlerResult, Problem, kind};
@@ -32,11 +32,34 @@ const SCORE_PARAMS: [&str; 3] = ["order", "min", "max"];
 
 /// Whether a get requests a page of a collection's members.
 pub(super) fn is_requested(params: &QueryParams) -> bool {
+    params.get("member").is_some() || is_page(params)
+}
+
+fn is_page(params: &QueryParams) -> bool {
     SCORE_PARAMS.iter().chain(&["limit", "after"]).any(|name| params.get(name).is_some())
 }
 
-pub(super) async fn handle(api: &ApiState, key: ObjectKey, params: &QueryParams) -> HandlerResult {
-    if params.get("member").is_some() {
+pub(super) async fn handle(
+    api: &ApiState,
+    key: ObjectKey,
+    params: &QueryParams,
+    headers: &HeaderMap,
+) -> HandlerResult {
+    let db = api.db(params.db_options()?);
+    if !headers::confirms_read(headers)? {
+        return read(&db, &key, params).await;
+    }
+    let reads = ConfirmedReads::new(&db);
+    let response = Box::pin(read(&reads.db(), &key, params)).await;
+    reads.confirm().await.map_err(Problem::from_read)?;
+    response
+}
+
+async fn read(db: &Db<'_>, key: &ObjectKey, params: &QueryParams) -> HandlerResult {
+    if let Some(name) = params.get("member") {
+        if !is_page(params) {
+            return typed::member(db, key, name).await;
+        }
         return Err(Problem::new(
             kind::QUERY_INVALID,
             "member= reads one member: leave out limit, after, order, min and max",
@@ -44,16 +67,15 @@ pub(super) async fn handle(api: &ApiState, key: ObjectKey, params: &QueryParams)
     }
     let limit = params.number("limit", 1..=MAX_LIMIT)?.unwrap_or(DEFAULT_LIMIT);
     if SCORE_PARAMS.iter().any(|name| params.get(name).is_some()) {
-        by_score(api, &key, params, limit as usize).await
+        by_score(db, key, params, limit as usize).await
     } else {
-        page(api, &key, params, limit as u32).await
+        page(db, key, params, limit as u32).await
     }
 }
 
 /// Returns a page of members as a document of the collection's type, with the object's headers.
-async fn page(api: &ApiState, key: &ObjectKey, params: &QueryParams, limit: u32) -> HandlerResult {
+async fn page(db: &Db<'_>, key: &ObjectKey, params: &QueryParams, limit: u32) -> HandlerResult {
     let cursor = params.get("after").map_or(Ok(0), str::parse).map_err(|_| invalid_cursor())?;
-    let db = api.db(params.db_options()?);
     let reply = db.get_row(key.clone()).await.map_err(Problem::from_read)?;
     let (head, now) =
         (GetResponse { state: outline(reply.state.clone(), false), ..reply }, clock::now());
@@ -90,7 +112,7 @@ pub(in crate::http) struct ScoredMember {
 }
 
 async fn by_score(
-    api: &ApiState,
+    db: &Db<'_>,
     key: &ObjectKey,
     params: &QueryParams,
     limit: usize,
@@ -99,7 +121,7 @@ async fn by_score(
     let mut range = ScoreRange::new(bound(params, "min")?, bound(params, "max")?, is_descending);
     range.after = params.get("after").map(decode_cursor).transpose()?;
     // Fetch one extra member to detect a next page.
-    let ranked = api.db(params.db_options()?).range_by_score(key, &range, limit + 1).await;
+    let ranked = db.range_by_score(key, &range, limit + 1).await;
     let mut ranked = ranked.map_err(Problem::from_read)?;
     let next = ranked.get(limit).and(ranked.get(limit - 1)).map(encode_cursor);
     ranked.truncate(limit);

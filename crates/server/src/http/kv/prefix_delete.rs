@@ -103,22 +103,22 @@ impl PrefixDelete {
         }
         if self.keys.is_empty() {
             let db = self.api.db(self.options);
-            let mut entries = self.scan.next_page(&db, Throttle::PAGE_SIZE).await?;
-            entries.retain(|entry| is_live(entry) || db.waits_for_regions(entry.key.bucket()));
-            self.keys = entries.into_iter().rev().collect();
+            let page = self.scan.next_page(&db, Throttle::PAGE_SIZE).await?;
             self.listed_at = Instant::now();
+            let (entries, skipped): (Vec<_>, Vec<_>) = page.into_iter().partition(is_live);
+            db.confirm_skipped(&skipped).await?;
+            self.keys = entries.into_iter().rev().collect();
         }
         let batch = self.next_batch().await;
         if let Some(last) = batch.last() {
             self.last_key = Some(last.key.key().clone());
         }
-        let were_live: Vec<bool> = batch.iter().map(is_live).collect();
         let results = join_all(batch.into_iter().map(|entry| self.delete(entry))).await;
-        for (result, was_live) in results.iter().zip(were_live) {
+        for result in &results {
             match result {
-                Ok(true) if was_live => self.progress.deleted += 1,
-                Ok(false) if was_live => *self.progress.spared.get_or_insert(0) += 1,
-                _ => {}
+                Ok(true) => self.progress.deleted += 1,
+                Ok(false) => *self.progress.spared.get_or_insert(0) += 1,
+                Err(_) => {}
             }
         }
         // Report an indeterminate error in preference to a refusal.

@@ -6,12 +6,10 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue};
 use stator_core::object::ObjectKey;
 use stator_core::types::Document;
-use stator_db::{UpdateOutcome, json};
+use stator_db::{Db, UpdateOutcome, json};
 
 use super::{headers, replicas_header};
-use crate::http::api_state::ApiState;
 use crate::http::problem::{HandlerResult, Intent, Problem, kind};
-use crate::http::query::QueryParams;
 
 /// Builds the response to an update, which contains the new value. For `?add=`, it is sent as plain text.
 pub(super) fn updated(updated: &UpdateOutcome, returns_sum: bool) -> Response {
@@ -26,15 +24,10 @@ pub(super) fn updated(updated: &UpdateOutcome, returns_sum: bool) -> Response {
 }
 
 /// `GET …?member=NAME`: one field of a map, or `true` for a member of a set.
-pub(super) async fn member(
-    api: &ApiState,
-    key: ObjectKey,
-    params: &QueryParams,
-    name: &str,
-) -> HandlerResult {
+pub(super) async fn member(db: &Db<'_>, key: &ObjectKey, name: &str) -> HandlerResult {
     let name =
         json::bytes(name).map_err(|error| Problem::new(kind::QUERY_INVALID, error.to_string()))?;
-    let result = api.db(params.db_options()?).member(&key, &name).await;
+    let result = db.member(key, &name).await;
     let (value, counts) = result.map_err(Problem::from_read)?;
     let mut common = HeaderMap::new();
     common.insert(headers::REPLICAS, replicas_header(counts, Intent::Read));

@@ -39,6 +39,7 @@ pub(super) async fn measure(
             key: key.key().clone(),
             round: CollectRound::default(),
             query: None,
+            region: None,
         }),
     };
     let (mut bytes, timeout) = (0, api.config.request_timeout);

@@ -1,5 +1,6 @@
 //! Each region serves by itself, and only all together destroy data (rule 32).
 
+use std::ops::Bound;
 use std::time::Duration;
 
 use stator_core::membership::admin::AdminRequest;
@@ -8,8 +9,8 @@ use stator_core::protocol::request::{Outcome, RequestError};
 use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::ring::StagedChange;
 use stator_core::token::Partition;
-use stator_core::types::{Document, Update};
-use stator_db::{Error, Expiry, Mutation, Preconditions};
+use stator_core::types::{Document, Kind, ScoreRange, Update};
+use stator_db::{ConfirmedReads, Db, Error, Expiry, Mutation, Preconditions};
 
 use super::last_copy::{is_readable, wipe};
 use super::{Drill, add, in_field, key, run_drill_in};
@@ -43,17 +44,50 @@ fn cut_off(drill: &mut Drill, site: Site, seconds: u64) {
     drill.split(&drill.world.nodes_at(site), seconds);
 }
 
+fn two_regions() -> QuorumSettings {
+    QuorumSettings { region_confirms: Some(Level::Count(2)), ..QuorumSettings::default() }
+}
+
+/// Runs a call as Redis runs a command in a bucket with `region_confirms=2`, as soon as the other region can be reached.
+fn command<T: 'static>(
+    drill: &mut Drill,
+    node: usize,
+    key: &ObjectKey,
+    call: impl AsyncFnOnce(&Db<'_>, ObjectKey) -> Result<T, Error> + Copy + 'static,
+) -> Result<T, Error> {
+    for _ in 0..500 {
+        let key = key.clone();
+        let result = drill.call(node, async move |db| {
+            let db = db.with_quorum(two_regions());
+            let reads = ConfirmedReads::new(&db);
+            let result = call(&reads.db(), key).await?;
+            reads.confirm().await.map(|()| result)
+        });
+        if !matches!(result, Err(Error::Request(RequestError::NotEnoughRegions { .. }))) {
+            return result;
+        }
+        drill.advance(Duration::from_millis(20));
+    }
+    panic!("the regions don't reconnect");
+}
+
+/// Runs `write` in region 0 during a cut, and returns when the cut ends, before any exchange has run.
+fn write_in_first_region_only(drill: &mut Drill, write: impl FnOnce(&mut Drill)) {
+    drill.wait(1);
+    cut_off(drill, 1, 2);
+    write(drill);
+    drill.wait(2);
+}
+
 fn write_to_two(
     drill: &mut Drill,
     node: usize,
     key: &ObjectKey,
     mutation: Mutation,
 ) -> Result<(), Error> {
-    let quorum =
-        QuorumSettings { region_confirms: Some(Level::Count(2)), ..QuorumSettings::default() };
     let key = key.clone();
     drill.call(node, async move |db| {
-        db.with_quorum(quorum).write(key, mutation, Preconditions::default()).await.map(drop)
+        db.with_quorum(two_regions()).write(key, mutation, Preconditions::default()).await.map(drop)
     })
 }
 
@@ -167,27 +201,80 @@ fn repeated_removal_still_waits_for_the_other_region() {
 }
 
 #[test]
-fn removal_of_an_expired_value_spares_its_distant_renewal() {
+fn repeated_delete_outlives_its_region() {
+    run_regions(&[4, 3], |drill| {
+        let cart = key("redis.0", "cart");
+        let fallback = drill.nodes_for(&cart).into_iter().rfind(|&node| node < 4).expect("a node");
+        drill.set(0, &cart, "apple", Expiry::Never);
+        write_in_first_region_only(drill, |drill| delete(drill, 0, &cart));
+        assert_eq!(drill.get(4, &cart).as_deref(), Ok("apple"));
+        let is_removed = command(drill, fallback, &cart, async |db, key| db.remove(key).await);
+        assert_eq!(is_removed, Ok(false));
+        drill.kill(&[0, 1, 2, 3]);
+        assert_eq!(drill.get(4, &cart).as_deref(), Ok(""));
+    });
+}
+
+#[test]
+fn repeated_range_removal_outlives_its_region() {
+    let score = || Some(Update::Set(Document::Register("1".into())));
+    for uses_index in [true, false] {
+        run_regions(&[3, 3], |drill| {
+            let ranks = key("redis.0", "ranks");
+            let members = [("a".into(), score()), ("b".into(), score())];
+            drill.update(0, &ranks, Update::Scores(members.into()), Expiry::Never);
+            write_in_first_region_only(drill, |drill| {
+                drill.update(0, &ranks, Update::Scores([("a".into(), None)].into()), Expiry::Never);
+            });
+            assert_eq!(drill.get(3, &ranks).map(|text| text.contains(r#""a""#)), Ok(true));
+            let count = command(drill, 0, &ranks, async move |db, key| {
+                Ok(if uses_index {
+                    db.range_by_score(
+                        &key,
+                        &ScoreRange::new(Bound::Unbounded, Bound::Unbounded, false),
+                        10,
+                    )
+                    .await?
+                    .len()
+                } else {
+                    db.document(&key, Kind::Sorted).await?.map_or(0, |members| members.len())
+                })
+            });
+            assert_eq!(count, Ok(1));
+            drill.kill(&[0, 1, 2]);
+            assert_eq!(drill.get(3, &ranks).map(|text| text.contains(r#""a""#)), Ok(false));
+        });
+    }
+}
+
+#[test]
+fn confirmation_spares_a_concurrent_write() {
     run_regions(&[3, 3], |drill| {
-        let session = key("redis.0", "session");
-        let expiry = drill.in_seconds(20);
+        let (session, cart) = (key("redis.0", "session"), key("redis.0", "cart"));
+        let expiry = drill.in_seconds(3);
         drill.set(0, &session, "ann", Expiry::At(expiry));
-        drill.wait(1);
-        cut_off(drill, 1, 60);
+        drill.set(0, &cart, "apple", Expiry::Never);
+        delete(drill, 0, &cart);
+        let remove = |drill: &mut Drill, key| {
+            assert_eq!(command(drill, 0, key, async |db, key| db.remove(key).await), Ok(false));
+        };
+        let until_expiry = |drill: &Drill| {
+            Duration::from_millis(
+                expiry.as_millis().saturating_sub(drill.in_seconds(0).as_millis()),
+            )
+        };
+        drill.advance(until_expiry(drill).saturating_sub(ONE_WAY / 2));
         let name = session.clone();
         let is_renewed = drill
             .call(3, async move |db| db.expire(name.clone(), db.find(&name).await?, None).await);
         assert_eq!(is_renewed, Ok(true));
-        let quorum =
-            QuorumSettings { region_confirms: Some(Level::Count(2)), ..QuorumSettings::default() };
-        let name = session.clone();
-        drill.advance(Duration::from_millis(
-            expiry.as_millis() + 100 - drill.in_seconds(0).as_millis(),
-        ));
-        let is_removed = drill.call(0, async move |db| db.with_quorum(quorum).remove(name).await);
-        assert_eq!(is_removed, Ok(false));
+        drill.advance(until_expiry(drill) + Duration::from_millis(1));
+        remove(drill, &session);
+        drill.set(3, &cart, "pear", Expiry::Never);
+        remove(drill, &cart);
         drill.wait(90);
         assert_eq!(drill.get(0, &session).as_deref(), Ok("ann"));
+        assert_eq!(drill.get(0, &cart).as_deref(), Ok("pear"));
     });
 }
 

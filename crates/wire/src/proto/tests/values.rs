@@ -170,9 +170,13 @@ fn position() -> impl Strategy<Value = ListPosition> {
 }
 
 fn list_request() -> impl Strategy<Value = ListRequest> {
-    let members = option::of((object_key(), any::<u64>()).prop_map(|(object, round)| {
-        MemberListing { key: object.key().clone(), round: CollectRound(round), query: None }
-    }));
+    let members =
+        option::of((object_key(), any::<u64>()).prop_map(|(object, round)| MemberListing {
+            key: object.key().clone(),
+            round: CollectRound(round),
+            query: None,
+            region: None,
+        }));
     (bucket(), partition(), option::of(position()), 1..=u32::MAX, quorum(), members).prop_map(
         |(bucket, partition, after, limit, quorum, members)| ListRequest {
             bucket,

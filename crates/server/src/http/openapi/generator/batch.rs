@@ -41,6 +41,7 @@ pub(super) fn batch() -> PathItems {
          query.",
     )
     .operation_id(Some("batch"))
+    .parameter(super::objects::confirm_header())
     .request_body(Some(body));
     let batch = with_query_params(batch, OBJECT_PARAMS).response("200", response);
     let extra_errors: &[Kind] = &[

@@ -98,6 +98,7 @@ fn get() -> OperationBuilder {
         text(),
         json!("\"9fbf261b62c1d7c00db73afb81dd97fd\""),
     ))
+    .parameter(confirm_header())
     .response("200", with_state_headers(single_value, replicas))
     .response("300", with_state_headers(multiple_choices, replicas))
     .response("304", with_state_headers(not_modified, replicas));
@@ -108,6 +109,15 @@ fn get() -> OperationBuilder {
     let not_found = parts::problem(Intent::Read, &[kind::NOT_FOUND]);
     with_problems(read, Intent::Read, &[extra_errors, PARAMS, NAME, READ])
         .response("404", with_state_headers(not_found, replicas))
+}
+
+pub(super) fn confirm_header() -> utoipa::openapi::path::Parameter {
+    in_header(
+        "Stator-Confirm",
+        "Waits until as many regions have the objects that are read, or the deletions that a listing omits, as `region_confirms` demands.",
+        text(),
+        json!("regions"),
+    )
 }
 
 fn siblings() -> serde_json::Value {
@@ -288,7 +298,8 @@ fn list() -> OperationBuilder {
         "Lists a bucket's keys.",
         "Streamed, in token order or in key order. A page costs in proportion to its size.",
     )
-    .parameter(parts::bucket());
+    .parameter(parts::bucket())
+    .parameter(confirm_header());
     let list = with_query_params(list, listing::PARAMS).response("200", lines);
     let extra_errors: &[Kind] = &[
         kind::CURSOR_INVALID,
