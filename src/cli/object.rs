@@ -251,7 +251,16 @@ pub(crate) struct KeysArgs {
     /// The same as PREFIX
     #[arg(long = "prefix", value_name = "PREFIX", conflicts_with = "prefix", hide = true)]
     pub(crate) prefix_flag: Option<OsString>,
-    /// The format of the prefix on the command line
+    /// Only keys from this one on, in key order
+    #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
+    pub(crate) start: Option<OsString>,
+    /// Only keys below this one, in key order
+    #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
+    pub(crate) end: Option<OsString>,
+    /// Begin with the highest key; --start is still the lower bound
+    #[arg(long)]
+    pub(crate) desc: bool,
+    /// The format of the prefix and the bounds on the command line
     #[arg(long, value_enum, default_value_t)]
     pub(crate) key_format: KeyFormat,
     /// Show each key's values too

@@ -1,5 +1,6 @@
 //! `stator keys`: prints the keys of a bucket as they arrive.
 
+use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use stator_client::{ClientError, KeyEntry, KeyStream, KeysQuery, ObjectStream, S
 use crate::cli::KeysArgs;
 use crate::commands::bucket::note_empty;
 use crate::commands::watch;
-use crate::failure::{CommandResult, Exit};
+use crate::failure::{CommandResult, Exit, Failure};
 use crate::key_format::format_key;
 use crate::output;
 
@@ -25,17 +26,26 @@ enum Listing {
 }
 
 pub(super) async fn run(args: KeysArgs) -> CommandResult {
-    let prefix =
-        args.prefix.or(args.prefix_flag).map(|text| args.key_format.decode(&text)).transpose()?;
+    let decode =
+        |text: Option<OsString>| text.map(|text| args.key_format.decode(&text)).transpose();
+    let prefix = decode(args.prefix.or(args.prefix_flag))?;
+    let (start, end) = (decode(args.start)?, decode(args.end)?);
+    if start.as_ref().zip(end.as_ref()).is_some_and(|(start, end)| start > end && !end.is_empty()) {
+        return Err(Failure::usage("--start is greater than --end")
+            .with_advice("swap them: --start is the lower bound, also with --desc"));
+    }
     // Only an unfiltered listing proves that a bucket is empty.
     let is_unfiltered = args.limit != Some(0)
         && args.after.is_none()
         && args.include.is_none()
-        && prefix.as_ref().is_none_or(Bytes::is_empty);
+        && [&prefix, &start, &end].into_iter().flatten().all(Bytes::is_empty);
     let query = KeysQuery { limit: args.limit, after: args.after, include: args.include };
     let mut keys = args.connection.client().await?.keys(args.bucket.as_bytes(), query);
-    if let Some(prefix) = prefix {
-        keys = keys.with_prefix(prefix);
+    keys = prefix.into_iter().fold(keys, KeyStream::with_prefix);
+    keys = start.into_iter().fold(keys, KeyStream::with_start);
+    keys = end.into_iter().fold(keys, KeyStream::with_end);
+    if args.desc {
+        keys = keys.descending();
     }
     let mut keys =
         if args.values { Listing::Objects(keys.with_values()) } else { Listing::Keys(keys) };

@@ -86,6 +86,9 @@ pub struct KeyStream {
     query: KeysQuery,
     /// If set, the listing is in key order.
     prefix: Option<Bytes>,
+    start: Option<Bytes>,
+    end: Option<Bytes>,
+    is_descending: bool,
     with_values: bool,
     page: Option<Page>,
     ready: VecDeque<ListItem>,
@@ -119,6 +122,9 @@ impl Client {
             bucket: Bytes::copy_from_slice(bucket),
             query,
             prefix: None,
+            start: None,
+            end: None,
+            is_descending: false,
             with_values: false,
             page: None,
             ready: VecDeque::new(),
@@ -229,6 +235,24 @@ impl KeyStream {
         Self { prefix: Some(prefix.into()), ..self }
     }
 
+    /// Lists only the keys from `start` on, in key order.
+    #[must_use]
+    pub fn with_start(self, start: impl Into<Bytes>) -> Self {
+        Self { start: Some(start.into()), ..self }
+    }
+
+    /// Lists only the keys below `end`, in key order.
+    #[must_use]
+    pub fn with_end(self, end: impl Into<Bytes>) -> Self {
+        Self { end: Some(end.into()), ..self }
+    }
+
+    /// Lists the highest key first. The start remains the lower bound.
+    #[must_use]
+    pub fn descending(self) -> Self {
+        Self { is_descending: true, ..self }
+    }
+
     /// Lists the values too.
     pub fn with_values(self) -> ObjectStream {
         ObjectStream(Self { with_values: true, ..self })
@@ -290,6 +314,9 @@ impl KeyStream {
             .with("after", self.query.after.clone())
             .with("include", self.query.include.clone())
             .with_bytes("prefix", self.prefix.as_deref())
+            .with_bytes("start", self.start.as_deref())
+            .with_bytes("end", self.end.as_deref())
+            .with("order", self.is_descending.then(|| "desc".to_owned()))
             .with("values", self.with_values.then(|| "true".to_owned()))
             .append_to(&listing_path(&self.bucket));
         let max_line_bytes =

@@ -72,6 +72,10 @@ features! {
     ReleasedReplicas = Level(6),
     /// Regions, and `region_confirms`.
     Regions = Level(7),
+    /// Listings between two keys and in descending order.
+    KeyRanges = Level(7),
+    /// A sorted set's index counts the members in a range, and finds them by position.
+    RankPositions = Level(7),
 }
 
 /// The format number of a data directory. A release refuses directories with a higher number than it knows

@@ -1,8 +1,9 @@
-//! Scans a bucket in key order, filtered by prefix (safety rule 26, indexes).
+//! Scans a bucket in key order, up or down, within a prefix and bounds (safety rule 26, indexes).
 //!
 //! For each page, every shard of every node is queried concurrently for its next keys. The page is complete
-//! once every partition has a read quorum. It is cut off at the lowest end key among the responses.
+//! once every partition has a read quorum. It is cut off at the earliest end key among the responses.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use stator_core::coordinator::tally::{Role, Tally, Verdict};
 use stator_core::feature::Feature;
 use stator_core::identity::NodeId;
 use stator_core::object::{BucketName, Key};
-use stator_core::protocol::keys::{KeysPage, KeysRequest};
+use stator_core::protocol::keys::{KeyBounds, KeysPage, KeysRequest};
 use stator_core::protocol::request::{ListEntry, Operation, RequestError, Response};
 use stator_core::ring::transfer::MoveLevel;
 use stator_core::types::TypeError;
@@ -29,11 +30,29 @@ const BUILD_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The delay before retrying a page, which gives a ring change or a reconnect time to complete.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
+/// A key that sorts in the listing's order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Position {
+    Ascending(Key),
+    Descending(Reverse<Key>),
+}
+
+impl Position {
+    fn new(key: &Key, is_descending: bool) -> Self {
+        if is_descending {
+            Self::Descending(Reverse(key.clone()))
+        } else {
+            Self::Ascending(key.clone())
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct KeyScan {
     bucket: BucketName,
     prefix: Bytes,
-    /// The prefixes to scan after `prefix`, in descending order.
+    bounds: KeyBounds,
+    /// The prefixes to scan after `prefix`, with the next one last.
     later_prefixes: Vec<Bytes>,
     after: Option<Key>,
     is_done: bool,
@@ -46,11 +65,18 @@ impl KeyScan {
         Self {
             bucket,
             prefix,
+            bounds: KeyBounds::default(),
             later_prefixes: Vec::new(),
             after,
             is_done: false,
             shard_counts: BTreeMap::new(),
         }
+    }
+
+    /// Must precede [`Self::restrict_to`].
+    #[must_use]
+    pub fn within(self, bounds: KeyBounds) -> Self {
+        Self { bounds, ..self }
     }
 
     /// Skips all keys that have none of `prefixes`, without reading them. The scan must not have begun.
@@ -59,15 +85,16 @@ impl KeyScan {
             return;
         }
         let is_ahead = |prefix: &Bytes| {
-            self.after
-                .as_ref()
-                .map(Key::as_bytes)
-                .is_none_or(|after| after < prefix || after.starts_with(prefix))
+            self.after.as_ref().map(Key::as_bytes).is_none_or(|after| {
+                self.bounds.precedes(after, prefix) || after.starts_with(prefix)
+            })
         };
         prefixes.retain(|prefix| prefix.starts_with(&self.prefix) && is_ahead(prefix));
         prefixes.sort();
         prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
-        prefixes.reverse();
+        if !self.bounds.is_descending {
+            prefixes.reverse();
+        }
         match prefixes.pop() {
             Some(first) => (self.prefix, self.later_prefixes) = (first, prefixes),
             None => self.is_done = true,
@@ -101,13 +128,22 @@ impl KeyScan {
                 pages => break pages?,
             }
         };
-        let end_key = pages.iter().filter_map(|page| page.end_key.clone()).min();
-        let mut merge = PageMerge::new(db.partitions()?, |entry| entry.key.key().clone());
+        let is_descending = self.bounds.is_descending;
+        let end_keys = pages.iter().filter_map(|page| page.end_key.clone());
+        let end_key = end_keys.min_by_key(|key| Position::new(key, is_descending));
+        let position: fn(&ListEntry) -> Position = if is_descending {
+            |entry| Position::new(entry.key.key(), true)
+        } else {
+            |entry| Position::new(entry.key.key(), false)
+        };
+        let mut merge = PageMerge::new(db.partitions()?, position);
         for page in pages {
             merge.add(&page.partitions, page.entries, page.evidence.as_ref());
         }
         let (mut entries, mut disputed) = (Vec::new(), BTreeSet::new());
-        for MergedEntry { entry, is_disputed } in merge.finish(end_key.clone()) {
+        for MergedEntry { entry, is_disputed } in
+            merge.finish(end_key.as_ref().map(|key| Position::new(key, is_descending)))
+        {
             disputed.extend(is_disputed.then(|| entry.key.key().clone()));
             entries.push(entry);
         }
@@ -169,9 +205,12 @@ impl KeyScan {
                 return Ok(pages);
             }
         }
-        if !db.node.view().all_support(Feature::OrderedListings) {
-            let reason = "some members run a version that can't list by prefix or in key order: upgrade all nodes first";
-            return Err(TypeError::Unsupported(reason.to_owned()).into());
+        let (feature, listing) = self.required_feature();
+        if !db.node.view().all_support(feature) {
+            let reason = format!(
+                "some members run a version that can't list {listing}: upgrade all nodes first"
+            );
+            return Err(TypeError::Unsupported(reason).into());
         }
         let unmet_tallies = tallies.iter().filter(|tally| tally.verdict() != Verdict::Met);
         let (reachable, needed) = unmet_tallies
@@ -179,6 +218,15 @@ impl KeyScan {
             .min()
             .unwrap_or_default();
         Err(RequestError::NotEnoughReplicas { needed, reachable }.into())
+    }
+
+    /// The feature that replicas need, and its description.
+    fn required_feature(&self) -> (Feature, &'static str) {
+        if self.bounds == KeyBounds::default() {
+            (Feature::OrderedListings, "by prefix or in key order")
+        } else {
+            (Feature::KeyRanges, "between two keys or in descending order")
+        }
     }
 
     /// Builds a request for each node and a tally for each partition.
@@ -201,13 +249,14 @@ impl KeyScan {
             )?;
             let mut tally = Tally::new(plan.thresholds);
             let nodes = plan.primaries.iter().chain(plan.fallbacks);
-            for &node in nodes.filter(|&&node| view.supports(node, Feature::OrderedListings)) {
+            for &node in nodes.filter(|&&node| view.supports(node, self.required_feature().0)) {
                 tally.expect(node, Role::from_primaries(plan.primaries, node));
                 let request = requests.entry(node).or_insert_with(|| KeysRequest {
                     node,
                     shard: 0,
                     bucket: self.bucket.clone(),
                     prefix: self.prefix.clone(),
+                    bounds: self.bounds.clone(),
                     after: self.after.clone(),
                     limit,
                     ring: ring.version,

@@ -15,7 +15,7 @@
 //!   these faults may destroy is limited: see `crates/sim/src/world/destroy.rs`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use bytes::Bytes;
 use stator_core::identity::BootNumber;
@@ -316,6 +316,23 @@ impl ReadStore for Disk {
         };
         self.check(keyspace, key)?;
         Ok(Some(value.clone()))
+    }
+
+    fn scan_backward(
+        &self,
+        keyspace: Keyspace,
+        range: &Range<Bytes>,
+        limit: usize,
+    ) -> Result<Vec<ScanItem>, StoreError> {
+        let rows = self.visible[keyspace_index(keyspace)].range::<Bytes, _>(..&range.end).rev();
+        let items =
+            rows.take_while(|(key, _)| range.contains(*key)).take(limit).map(|(key, value)| {
+                ScanItem {
+                    key: key.clone(),
+                    value: self.check(keyspace, key).map(|()| value.clone()),
+                }
+            });
+        Ok(items.collect())
     }
 
     fn scan(

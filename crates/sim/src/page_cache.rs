@@ -5,6 +5,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use bytes::Bytes;
 use stator_core::protocol::effect::WarmupId;
@@ -118,6 +119,17 @@ impl ReadStore for CachedDisk<'_> {
             self.load_row(keyspace, key)?;
         }
         self.disk.get(keyspace, key)
+    }
+
+    fn scan_backward(
+        &self,
+        keyspace: Keyspace,
+        range: &Range<Bytes>,
+        limit: usize,
+    ) -> Result<Vec<ScanItem>, StoreError> {
+        let items = self.disk.scan_backward(keyspace, range, limit)?;
+        items.iter().try_for_each(|item| self.load_row(keyspace, &item.key))?;
+        Ok(items)
     }
 
     fn scan(

@@ -163,6 +163,12 @@ impl View {
         let memtables = self.memtables().map(|memtable| memtable.entries(from.clone()));
         memtables.chain(self.tables.entries(from)).collect()
     }
+
+    /// Like [`Self::entries`], but descending, and without `end` itself.
+    fn entries_before(&self, end: &Bytes) -> Vec<Entries> {
+        let memtables = self.memtables().map(|memtable| memtable.entries_before(end.clone()));
+        memtables.chain(self.tables.entries_before(end)).collect()
+    }
 }
 
 impl Engine {

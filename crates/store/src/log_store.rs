@@ -20,6 +20,7 @@ use std::fmt;
 use std::fs::{self, File};
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -213,6 +214,15 @@ fn ensure_version_file(dir: &Path) -> Result<bool, OpenError> {
 impl ReadStore for LogStore {
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.engine.get(keyspace, key)
+    }
+
+    fn scan_backward(
+        &self,
+        keyspace: Keyspace,
+        range: &Range<Bytes>,
+        limit: usize,
+    ) -> Result<Vec<ScanItem>, StoreError> {
+        self.record_damage(self.engine.scan_backward(keyspace, range, limit))
     }
 
     fn scan(

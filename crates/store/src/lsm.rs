@@ -20,6 +20,7 @@ mod settings;
 use std::cell::RefCell;
 use std::collections::HashSet;
 use std::fmt;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -173,6 +174,21 @@ impl ReadStore for FjallStore {
             None => Ok(None),
             Some(stored) => record::open(keyspace, key, stored.into()).map(Some),
         }
+    }
+
+    fn scan_backward(
+        &self,
+        keyspace: Keyspace,
+        range: &Range<Bytes>,
+        limit: usize,
+    ) -> Result<Vec<ScanItem>, StoreError> {
+        if range.is_empty() {
+            return Ok(Vec::new());
+        }
+        let entries = self.keyspaces.get(keyspace).range::<Bytes, _>(range.clone()).rev();
+        let items: Result<_, fjall::Error> =
+            entries.take(limit).map(|entry| scan_item(keyspace, entry)).collect();
+        items.map_err(|error| self.mark_damaged(&format!("a scan failed: {error}")))
     }
 
     fn scan(

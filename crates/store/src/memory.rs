@@ -9,6 +9,7 @@
 mod contents;
 mod disk;
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -71,6 +72,21 @@ impl ReadStore for MemoryStore {
             return Ok(None);
         };
         record::open(keyspace, key, stored).map(Some)
+    }
+
+    fn scan_backward(
+        &self,
+        keyspace: Keyspace,
+        range: &Range<Bytes>,
+        limit: usize,
+    ) -> Result<Vec<ScanItem>, StoreError> {
+        let contents = self.read()?;
+        let records = contents.map(keyspace).range::<Bytes, _>(..&range.end).rev();
+        let items =
+            records.take_while(|(key, _)| range.contains(*key)).take(limit).map(|(key, stored)| {
+                ScanItem { key: key.clone(), value: record::open(keyspace, key, stored.clone()) }
+            });
+        Ok(items.collect())
     }
 
     fn scan(

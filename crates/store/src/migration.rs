@@ -15,6 +15,7 @@ mod directory;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
@@ -153,6 +154,39 @@ impl ReadStore for MigratingStore {
             (Lookup::Absent, Some(old)) => old.get(keyspace, key),
             _ => Ok(None),
         }
+    }
+
+    fn scan_backward(
+        &self,
+        keyspace: Keyspace,
+        range: &Range<Bytes>,
+        limit: usize,
+    ) -> Result<Vec<ScanItem>, StoreError> {
+        let old = self.stores.old();
+        let mut items = self.stores.new.scan_backward(keyspace, range, limit)?;
+        let Some(old) = old else { return Ok(items) };
+        let (mut range, mut old_count) = (range.clone(), 0);
+        if let Some(last) = items.last().filter(|_| items.len() == limit) {
+            range.start = last.key.clone();
+        }
+        while old_count < limit {
+            let page = old.scan_backward(keyspace, &range, MAX_PAGE_KEYS.min(limit));
+            let page =
+                page.inspect_err(|error| suspect::set_if_damaged(&self.stores.dir, error))?;
+            let Some(last) = page.last() else { break };
+            range.end = last.key.clone();
+            for item in page {
+                // Read it again, since the new store may have copied, replaced or deleted it.
+                if let Some(value) = self.get(keyspace, &item.key).transpose() {
+                    items.push(ScanItem { value, ..item });
+                    old_count += 1;
+                }
+            }
+        }
+        items.sort_by(|a, b| b.key.cmp(&a.key));
+        items.dedup_by(|a, b| a.key == b.key);
+        items.truncate(limit);
+        Ok(items)
     }
 
     fn scan(

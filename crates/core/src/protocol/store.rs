@@ -9,6 +9,7 @@ mod batch;
 mod summary;
 mod warmup;
 
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -68,6 +69,14 @@ impl KeyRange {
     #[must_use]
     pub fn after(&self, key: &[u8]) -> Self {
         Self { from: self.from.clone().max([key, &[0]].concat().into()), to: self.to.clone() }
+    }
+
+    /// The first key after the range, or `None` if `to` has only `0xff` bytes.
+    pub fn end(&self) -> Option<Bytes> {
+        let last = self.to.iter().rposition(|byte| *byte != 0xff)?;
+        let mut end = self.to[..=last].to_vec();
+        end[last] += 1;
+        Some(end.into())
     }
 
     pub fn contains(&self, key: &[u8]) -> bool {
@@ -208,6 +217,14 @@ pub trait ReadStore {
         limit: usize,
     ) -> Result<Vec<ScanItem>, StoreError>;
 
+    /// Returns the last `limit` entries of `range`, in descending order.
+    fn scan_backward(
+        &self,
+        keyspace: Keyspace,
+        range: &Range<Bytes>,
+        limit: usize,
+    ) -> Result<Vec<ScanItem>, StoreError>;
+
     /// Returns up to `limit` keys from the start of `range`, and whether there may be more. Engines that
     /// store values separately from keys skip reading the values.
     fn scan_keys(
@@ -268,21 +285,47 @@ pub(crate) fn scan_bounded(
     limit: usize,
     max_bytes: usize,
 ) -> Result<(Vec<ScanItem>, bool), StoreError> {
-    let (mut items, mut range) = (Vec::new(), range.clone());
+    read_bounded(limit, max_bytes, |last, count| match last {
+        Some(last) => store.scan(keyspace, &range.after(last), count),
+        None => store.scan(keyspace, range, count),
+    })
+}
+
+/// Like [`scan_page`], but from the end of the range.
+pub(crate) fn scan_page_backward(
+    store: &dyn ReadStore,
+    keyspace: Keyspace,
+    range: &Range<Bytes>,
+    limit: usize,
+) -> Result<(Vec<ScanItem>, bool), StoreError> {
+    read_bounded(limit, PAGE_BYTES, |last, count| {
+        let end = last.unwrap_or(&range.end).clone();
+        store.scan_backward(keyspace, &(range.start.clone()..end), count)
+    })
+}
+
+/// Fills a page with ever larger reads. `read` returns a number of entries that follow the last key so far.
+fn read_bounded(
+    limit: usize,
+    max_bytes: usize,
+    read: impl Fn(Option<&Bytes>, usize) -> Result<Vec<ScanItem>, StoreError>,
+) -> Result<(Vec<ScanItem>, bool), StoreError> {
+    let mut items = Vec::<ScanItem>::new();
     let (mut bytes, mut count) = (0, (max_bytes / ASSUMED_ENTRY_BYTES).clamp(1, 4).min(limit));
     loop {
-        let page = store.scan(keyspace, &range, count)?;
+        let page = read(items.last().map(|last| &last.key), count)?;
         let has_more = page.len() == count;
         bytes += page.iter().map(ScanItem::bytes).sum::<usize>();
         items.extend(page);
-        let Some(last) = items.last().filter(|_| has_more) else { return Ok((items, false)) };
+        if !has_more || items.is_empty() {
+            return Ok((items, false));
+        }
         let mean_bytes = (bytes / items.len()).max(1);
         let capacity = max_bytes.saturating_sub(bytes) / mean_bytes;
         count = capacity.min(8 * count).min(limit - items.len());
         if count == 0 {
             return Ok((items, true));
         }
-        range.from = [&last.key[..], &[0]].concat().into();
     }
 }
 
@@ -345,6 +388,15 @@ impl<S: ReadStore + ?Sized> ReadStore for std::sync::Arc<S> {
         limit: usize,
     ) -> Result<Vec<ScanItem>, StoreError> {
         (**self).scan(keyspace, range, limit)
+    }
+
+    fn scan_backward(
+        &self,
+        keyspace: Keyspace,
+        range: &Range<Bytes>,
+        limit: usize,
+    ) -> Result<Vec<ScanItem>, StoreError> {
+        (**self).scan_backward(keyspace, range, limit)
     }
 
     fn scan_keys(

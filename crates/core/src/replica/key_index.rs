@@ -181,7 +181,7 @@ impl KeyIndexes {
 
     fn drop_index(&mut self, id: IndexId, batch: &mut Batch) {
         batch.put(Keyspace::Meta, id.head_key(), bytes::Bytes::new());
-        self.dropped.push((id, id.key_range(&[], &[])));
+        self.dropped.push((id, id.rows_with(&[])));
     }
 
     fn drop_where(&mut self, predicate: impl Fn(&KeyIndex) -> bool, batch: &mut Batch) {

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use bytes::Bytes;
 use stator_core::protocol::effect::{Effect, Effects, Ticket};
@@ -101,6 +102,20 @@ impl ReadStore for Disk {
         self.lookups.set(self.lookups.get() + 1);
         let row = self.synced.get(&keyspace).and_then(|rows| rows.get_key_value(key));
         row.map(|(key, value)| self.read(keyspace, key, value)).transpose()
+    }
+
+    fn scan_backward(
+        &self,
+        keyspace: Keyspace,
+        range: &Range<Bytes>,
+        limit: usize,
+    ) -> Result<Vec<ScanItem>, StoreError> {
+        let rows = self.synced.get(&keyspace).into_iter().flatten().rev();
+        let item = |(key, value): (&Bytes, &Bytes)| ScanItem {
+            key: key.clone(),
+            value: self.read(keyspace, key, value),
+        };
+        Ok(rows.filter(|(key, _)| range.contains(*key)).take(limit).map(item).collect())
     }
 
     fn scan(

@@ -1,5 +1,6 @@
 mod cost;
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
@@ -35,6 +36,15 @@ impl ScriptedStore {
 impl ReadStore for ScriptedStore {
     fn get(&self, _: Keyspace, _: &[u8]) -> Result<Option<Bytes>, StoreError> {
         Ok(None)
+    }
+
+    fn scan_backward(
+        &self,
+        _: Keyspace,
+        _: &Range<Bytes>,
+        _: usize,
+    ) -> Result<Vec<ScanItem>, StoreError> {
+        Ok(Vec::new())
     }
 
     fn scan(&self, _: Keyspace, _: &KeyRange, _: usize) -> Result<Vec<ScanItem>, StoreError> {

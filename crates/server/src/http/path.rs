@@ -22,6 +22,10 @@ pub(super) const KEY: &str = "key";
 /// The query parameter that specifies a key prefix.
 pub(super) const PREFIX: &str = "prefix";
 
+/// The query parameters for the bounds of a listing.
+pub(super) const START: &str = "start";
+pub(super) const END: &str = "end";
+
 /// The query parameter that confirms a drop by repeating the bucket's name.
 pub(super) const CONFIRM: &str = "confirm";
 

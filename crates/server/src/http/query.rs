@@ -8,7 +8,7 @@ use stator_client::human;
 use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
 use stator_core::time::Deadline;
 
-use crate::http::path::{self, CONFIRM, KEY, PREFIX};
+use crate::http::path::{self, CONFIRM, END, KEY, PREFIX, START};
 use crate::http::problem::{Kind, Problem, kind};
 
 /// Lists the parameters that all reads and writes of objects take, between others.
@@ -61,7 +61,7 @@ impl QueryParams {
             let equals = pair.iter().position(|&byte| byte == b'=').unwrap_or(pair.len());
             let name = decode_text(&pair[..equals])?;
             // These parameters may hold arbitrary bytes, so `path::query_bytes` parses them instead.
-            if [KEY, PREFIX, CONFIRM].contains(&&*name) && known.contains(&&*name) {
+            if [KEY, PREFIX, START, END, CONFIRM].contains(&&*name) && known.contains(&&*name) {
                 continue;
             }
             let value = decode_text(pair.get(equals + 1..).unwrap_or_default())?;

@@ -1,7 +1,7 @@
 //! Reads values by key and by range.
 
 use std::io;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 use stator_core::protocol::store::{
@@ -121,6 +121,27 @@ impl Engine {
             range.from = next_key(&last);
         }
         Ok(results)
+    }
+
+    /// Returns the last `limit` entries of `range`, in descending order.
+    pub(crate) fn scan_backward(
+        &self,
+        keyspace: Keyspace,
+        range: &Range<Bytes>,
+        limit: usize,
+    ) -> Result<Vec<ScanItem>, StoreError> {
+        let on_error = |error| self.handle_io_error("a scan", &error);
+        let start = index_key(keyspace, &range.start);
+        let sources = self.view().entries_before(&index_key(keyspace, &range.end));
+        let mut items = Vec::new();
+        for entry in MergeIter::descending(sources, drop).map_err(on_error)? {
+            let (key, entry) = entry.map_err(on_error)?;
+            if key < start || items.len() == limit {
+                break;
+            }
+            items.extend(self.read_item(keyspace, &key[1..], &entry));
+        }
+        Ok(items)
     }
 
     /// See [`stator_core::protocol::store::ReadStore::scan_filtered`].

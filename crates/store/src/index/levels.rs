@@ -92,6 +92,17 @@ impl Levels {
         level0.iter().map(|table| table.entries(from)).chain(deeper).collect()
     }
 
+    /// Like [`Self::entries`], but descending, and without `end` itself.
+    pub(crate) fn entries_before(&self, end: &Bytes) -> Vec<Entries> {
+        let Some((level0, deeper)) = self.levels.split_first() else { return Vec::new() };
+        let deeper = deeper.iter().map(|level| -> Entries {
+            let tables = 0..level.partition_point(|table| table.first_key < *end);
+            let (level, end) = (Arc::clone(level), end.clone());
+            Box::new(tables.rev().flat_map(move |index| level[index].entries_before(&end)))
+        });
+        level0.iter().map(|table| table.entries_before(end)).chain(deeper).collect()
+    }
+
     pub(crate) fn tables(&self) -> impl Iterator<Item = &Arc<Table>> {
         self.levels.iter().flat_map(|level| level.iter())
     }

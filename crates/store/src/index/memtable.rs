@@ -155,6 +155,20 @@ impl Memtable {
         Box::new(chunks.flatten().map(Ok))
     }
 
+    /// Like [`Self::entries`], but descending, and without `end` itself.
+    pub(crate) fn entries_before(self: &Arc<Self>, end: Bytes) -> Entries {
+        let (memtable, mut next) = (Arc::clone(self), Some(end));
+        let chunks = std::iter::from_fn(move || {
+            let (end, contents) = (next.take()?, memtable.contents.read());
+            let (earlier, rest) = contents.entries.split_at(tree_index(&end));
+            let entries = earlier.iter().flatten().chain(rest[0].range(..Key::new(end)));
+            let chunk = copy_chunk(entries.rev());
+            next = chunk.last().map(|(key, _)| key.clone());
+            Some(chunk)
+        });
+        Box::new(chunks.flatten().map(Ok))
+    }
+
     fn chunk(&self, from: Bound<Bytes>) -> Vec<(Bytes, Entry)> {
         let contents = self.contents.read();
         let first_tree = match &from {
@@ -162,12 +176,12 @@ impl Memtable {
             Bound::Unbounded => 0,
         };
         let entries = contents.entries[first_tree].range((from.map(Key::new), Bound::Unbounded));
-        let entries = entries.chain(contents.entries[first_tree + 1..].iter().flatten());
-        entries
-            .take(ENTRIES_PER_CHUNK)
-            .map(|(key, entry)| (key.bytes.clone(), entry.clone()))
-            .collect()
+        copy_chunk(entries.chain(contents.entries[first_tree + 1..].iter().flatten()))
     }
+}
+
+fn copy_chunk<'a>(entries: impl Iterator<Item = (&'a Key, &'a Entry)>) -> Vec<(Bytes, Entry)> {
+    entries.take(ENTRIES_PER_CHUNK).map(|(key, entry)| (key.bytes.clone(), entry.clone())).collect()
 }
 
 /// Builds a change's index entry. Copies the key and any inline value, since they may point into a much larger network

@@ -12,6 +12,7 @@ pub(crate) struct MergeIter<F> {
     /// Newest first.
     sources: Vec<Source>,
     on_shadowed: F,
+    is_descending: bool,
 }
 
 struct Source {
@@ -34,7 +35,12 @@ impl<F: FnMut(Entry)> MergeIter<F> {
             source.advance()?;
             Ok(source)
         });
-        Ok(Self { sources: sources.collect::<io::Result<_>>()?, on_shadowed })
+        Ok(Self { sources: sources.collect::<io::Result<_>>()?, on_shadowed, is_descending: false })
+    }
+
+    /// Like [`Self::new`], for sources in descending key order.
+    pub(crate) fn descending(sources: Vec<Entries>, on_shadowed: F) -> io::Result<Self> {
+        Ok(Self { is_descending: true, ..Self::new(sources, on_shadowed)? })
     }
 }
 
@@ -43,10 +49,10 @@ impl<F: FnMut(Entry)> Iterator for MergeIter<F> {
 
     fn next(&mut self) -> Option<Self::Item> {
         let heads = self.sources.iter().filter_map(|source| Some(&source.next.as_ref()?.0));
-        let min_key = heads.min()?.clone();
+        let next_key = if self.is_descending { heads.max() } else { heads.min() }?.clone();
         let mut newest = None;
         for source in &mut self.sources {
-            if source.next.as_ref().is_none_or(|(key, _)| *key != min_key) {
+            if source.next.as_ref().is_none_or(|(key, _)| *key != next_key) {
                 continue;
             }
             match source.advance() {

@@ -171,7 +171,18 @@ impl Table {
         let from = Bytes::copy_from_slice(from);
         self.flatten((first..self.blocks.len()).map(move |number| {
             let block = table.read_block(number)?;
-            Ok((if number == first { block.lower_bound(&from) } else { 0 }, block))
+            let start = if number == first { block.lower_bound(&from) } else { 0 };
+            Ok((start..block.len(), block))
+        }))
+    }
+
+    /// Iterates over the entries before `end`, in descending order.
+    pub(crate) fn entries_before(self: &Arc<Self>, end: &Bytes) -> Entries {
+        let (table, end) = (Arc::clone(self), end.clone());
+        let blocks = 0..self.blocks.len().min(self.find_block(&end) + 1);
+        self.flatten(blocks.rev().map(move |number| {
+            let block = table.read_block(number)?;
+            Ok(((0..block.lower_bound(&end)).rev(), block))
         }))
     }
 
@@ -188,23 +199,22 @@ impl Table {
                 }
             }
             let (start, bytes) = buffered.next()?;
-            Some(table.decode_block(start, bytes).map(|block| (0, block)))
+            Some(table.decode_block(start, bytes).map(|block| (0..block.len(), block)))
         }))
     }
 
-    /// Iterates over the entries of each block, from the given index on.
-    fn flatten(
+    /// Iterates over the entries of each block, at the given indexes.
+    fn flatten<I: Iterator<Item = usize> + Send + 'static>(
         &self,
-        blocks: impl Iterator<Item = io::Result<(usize, Block)>> + Send + 'static,
+        blocks: impl Iterator<Item = io::Result<(I, Block)>> + Send + 'static,
     ) -> Entries {
         let number = self.number;
         Box::new(blocks.flat_map(move |block| {
             let (block, error) =
                 block.map_or_else(|error| (None, Some(Err(error))), |block| (Some(block), None));
             // Decode lazily, since a short scan needs only a few entries from each table.
-            let entries = block.map(|(start, block)| {
-                (start..block.len())
-                    .map(move |index| block.entry(index).ok_or_else(|| damage_error(number)))
+            let entries = block.map(|(indexes, block)| {
+                indexes.map(move |index| block.entry(index).ok_or_else(|| damage_error(number)))
             });
             entries.into_iter().flatten().chain(error)
         }))

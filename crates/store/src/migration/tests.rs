@@ -49,8 +49,14 @@ fn check(store: &MigratingStore, model: &Model, random: &mut Random) {
     let from = key(random.below(OBJECTS));
     let range = KeyRange { from: from.clone(), to: Bytes::new() };
     let page = store.scan(Keyspace::Objects, &range, 10).expect("scanned");
-    let expected: Vec<&Bytes> = model.range(from..).take(10).map(|(key, _)| key).collect();
+    let expected: Vec<&Bytes> = model.range(from.clone()..).take(10).map(|(key, _)| key).collect();
     assert_eq!(page.iter().map(|item| &item.key).collect::<Vec<_>>(), expected);
+    let page = store.scan_backward(Keyspace::Objects, &(Bytes::new()..from.clone()), 10);
+    let page =
+        page.expect("scanned").into_iter().map(|item| (item.key, item.value.expect("intact")));
+    let expected =
+        model.range(..from).rev().take(10).map(|(key, value)| (key.clone(), value.clone()));
+    assert!(page.eq(expected));
 }
 
 #[test]

@@ -8,6 +8,7 @@ use super::*;
 
 #[test]
 fn successor_increments_last_non_ff_byte() {
+    let successor = |to: &[u8]| KeyRange { from: Bytes::new(), to: to.to_vec().into() }.end();
     assert_eq!(successor(b"a").as_deref(), Some(&b"b"[..]));
     assert_eq!(successor(b"a\xff\xff").as_deref(), Some(&b"b"[..]));
     assert_eq!(successor(b"a\xff\x00").as_deref(), Some(&b"a\xff\x01"[..]));

@@ -142,8 +142,13 @@ fn check_scan(
     let model_entries = model
         .iter()
         .filter(|((entry_keyspace, key), _)| *entry_keyspace == keyspace && range.contains(key));
-    let expected: Vec<_> =
-        model_entries.take(limit).map(|((_, key), value)| (key.clone(), value.clone())).collect();
+    let model_entries = model_entries.map(|((_, key), value)| (key.clone(), value.clone()));
+    if let Some(end) = range.end() {
+        let last = store.scan_backward(keyspace, &(range.from.clone()..end), limit);
+        let last: Vec<_> = last.expect("scanned").into_iter().map(key_value).collect();
+        assert_eq!(last, model_entries.clone().rev().take(limit).collect::<Vec<_>>());
+    }
+    let expected: Vec<_> = model_entries.take(limit).collect();
     assert_eq!(actual, expected);
     if limit > 0 {
         let (keys, has_more) = store.scan_keys(keyspace, range, limit).expect("scanned");

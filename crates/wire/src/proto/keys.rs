@@ -2,7 +2,7 @@
 
 use stator_core::identity::NodeId;
 use stator_core::object::Generation;
-use stator_core::protocol::keys::{KeysPage, KeysRequest};
+use stator_core::protocol::keys::{KeyBounds, KeysPage, KeysRequest};
 use stator_core::protocol::message::{RequestId, ShardMessage};
 use stator_core::ring::RingVersion;
 use stator_core::token::Partition;
@@ -27,6 +27,9 @@ impl Keys {
             shard: body.shard.into(),
             bucket: body.bucket.as_bytes().clone(),
             prefix: body.prefix.clone(),
+            start: body.bounds.start.clone(),
+            end: body.bounds.end.clone(),
+            is_descending: body.bounds.is_descending,
             after: body.after.as_ref().map(|after| after.as_bytes().clone()),
             limit: body.limit,
             ring: body.ring.0,
@@ -45,6 +48,11 @@ impl TryFrom<Keys> for ShardMessage {
             shard: byte("keys.shard", message.shard)?,
             bucket: bucket("keys.bucket", message.bucket)?,
             prefix: message.prefix,
+            bounds: KeyBounds {
+                start: message.start,
+                end: message.end,
+                is_descending: message.is_descending,
+            },
             after: message.after.map(|after| key("keys.after", after)).transpose()?,
             limit: message.limit,
             ring: RingVersion(message.ring),

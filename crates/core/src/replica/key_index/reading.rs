@@ -2,6 +2,7 @@
 //! them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -11,7 +12,9 @@ use crate::lifecycle::Lifecycles;
 use crate::protocol::keys::KeysRequest;
 use crate::protocol::message::TokenRange;
 use crate::protocol::request::ListPosition;
-use crate::protocol::store::{KeyRange, Keyspace, PAGE_BYTES, scan_page};
+use crate::protocol::store::{
+    KeyRange, Keyspace, PAGE_BYTES, ReadStore, ScanItem, StoreError, scan_page, scan_page_backward,
+};
 use crate::replica::rows::{Row, RowPage, Rows};
 use crate::replica::{StoreKey, Unreadable};
 use crate::token::Token;
@@ -26,12 +29,11 @@ impl IndexReader {
         source: &Rows<'_>,
         lifecycles: &Lifecycles,
     ) -> Result<Option<KeyBatch>, Unreadable> {
-        let after = request.after.as_ref().map_or(&[][..], |after| after.as_bytes());
-        let is_wanted = |key: &[u8]| key > after && key.starts_with(&request.prefix);
-        let (mut range, mut keys) =
-            (self.id.key_range(after.max(&request.prefix), &request.prefix), BTreeMap::new());
+        let (bounds, mut range, mut keys) =
+            (&request.bounds, self.id.selected_rows(request), BTreeMap::new());
         let end_key = loop {
-            let (rows, has_more) = scan_page(source.store(), Keyspace::Meta, &range, limit + 1)
+            let (rows, has_more) = self
+                .next_rows(&mut range, request, limit + 1, source.store())
                 .map_err(Unreadable::from_error)?;
             let Some(entries) = rows.iter().map(IndexEntry::decode).collect::<Option<Vec<_>>>()
             else {
@@ -39,24 +41,25 @@ impl IndexReader {
             };
             let last_prefix =
                 entries.last().map(|(key, _)| Bytes::copy_from_slice(sort_prefix(key)));
-            keys.extend(entries.into_iter().filter(|(key, _)| is_wanted(key)));
-            let Some((last, last_prefix)) = rows.last().zip(last_prefix).filter(|_| has_more)
-            else {
-                break None;
-            };
+            keys.extend(entries.into_iter().filter(|(key, _)| request.selects(key)));
+            let Some(last_prefix) = last_prefix.filter(|_| has_more) else { break None };
             // More long keys with the same sort prefix may follow, in any order.
-            if let Some((last_complete, _)) = keys.range(..last_prefix.clone()).next_back() {
-                let last_complete = last_complete.clone();
-                keys.split_off(&last_prefix);
-                break Some(last_complete);
+            let is_complete = |key: &Bytes| bounds.precedes(sort_prefix(key), &last_prefix);
+            if keys.keys().any(is_complete) {
+                keys.retain(|key, _| is_complete(key));
+                let last = if bounds.is_descending {
+                    keys.first_key_value()
+                } else {
+                    keys.last_key_value()
+                };
+                break last.map(|(key, _)| key.clone());
             }
-            range = range.after(&last.key);
         };
         for (key, state) in source.unsynced(&KeyRange::for_prefix(b"")) {
             let name = key.key().as_bytes();
             if is_key_of(key, &self.bucket, lifecycles)
-                && is_wanted(name)
-                && end_key.as_ref().is_none_or(|last| name <= last)
+                && request.selects(name)
+                && end_key.as_ref().is_none_or(|last| !bounds.precedes(last, name))
             {
                 match state
                     .as_ref()
@@ -68,6 +71,29 @@ impl IndexReader {
             }
         }
         Ok(Some((keys, end_key)))
+    }
+
+    /// Takes up to `limit` rows from one end of `range`. Also returns whether there may be more.
+    fn next_rows(
+        &self,
+        range: &mut Range<Bytes>,
+        request: &KeysRequest,
+        limit: usize,
+        store: &dyn ReadStore,
+    ) -> Result<(Vec<ScanItem>, bool), StoreError> {
+        if request.bounds.is_descending {
+            let (rows, has_more) = scan_page_backward(store, Keyspace::Meta, range, limit)?;
+            range.end = rows.last().map_or(&range.start, |last| &last.key).clone();
+            return Ok((rows, has_more));
+        }
+        let later_rows =
+            KeyRange { from: range.start.clone(), ..self.id.rows_with(&request.prefix) };
+        let (mut rows, has_more) = scan_page(store, Keyspace::Meta, &later_rows, limit)?;
+        let has_more = has_more && rows.last().is_some_and(|last| last.key < range.end);
+        rows.retain(|row| row.key < range.end);
+        range.start =
+            rows.last().map_or_else(|| range.end.clone(), |last| later_rows.after(&last.key).from);
+        Ok((rows, has_more))
     }
 
     /// Reads the bucket's next rows in `range`, including member rows. `tokens` is the partition's token

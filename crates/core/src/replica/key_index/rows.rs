@@ -9,6 +9,7 @@
 //! ```
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
@@ -16,6 +17,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 use crate::identity::BootNumber;
 use crate::object::fields::{DecodeError, Reader, put_bytes, put_number};
 use crate::object::{BucketName, Generation, Key, ObjectKey, ObjectState};
+use crate::protocol::keys::KeysRequest;
 use crate::protocol::store::{KeyRange, ScanItem};
 use crate::time::WallTime;
 use crate::token::{Partition, Token};
@@ -75,10 +77,26 @@ impl IndexId {
         [ROW_PREFIX, &self.0, sort_key, hash].concat().into()
     }
 
-    /// The row range for keys that start with `prefix`, beginning at `from`. It may include long keys that
-    /// don't match.
-    pub(super) fn key_range(self, from: &[u8], prefix: &[u8]) -> KeyRange {
-        KeyRange { from: self.key(sort_prefix(from), &[]), to: self.key(sort_prefix(prefix), &[]) }
+    /// The rows of the keys that start with `prefix`. They may include long keys that don't.
+    pub(super) fn rows_with(self, prefix: &[u8]) -> KeyRange {
+        let prefix = self.key(sort_prefix(prefix), &[]);
+        KeyRange { from: prefix.clone(), to: prefix }
+    }
+
+    /// The rows of the keys that a request selects. They may include long keys that it doesn't.
+    pub(super) fn selected_rows(self, request: &KeysRequest) -> Range<Bytes> {
+        let KeysRequest { prefix, bounds, after, .. } = request;
+        let after_all_with =
+            |prefix: &[u8]| self.rows_with(prefix).end().expect("a row key begins with a letter");
+        let before = |key: &Bytes| {
+            if key.len() > MAX_SORT_PREFIX_BYTES { after_all_with(key) } else { self.key(key, &[]) }
+        };
+        let after = after.as_ref().map(Key::as_bytes);
+        let (low, high) = if bounds.is_descending { (None, after) } else { (after, None) };
+        let start = low.into_iter().fold(prefix.max(&bounds.start), Ord::max);
+        let end =
+            high.into_iter().chain(&bounds.end).map(before).fold(after_all_with(prefix), Ord::min);
+        self.key(sort_prefix(start), &[])..end
     }
 
     pub(super) fn token_range(self, first: Token, last: Token) -> KeyRange {

@@ -7,7 +7,7 @@ use super::*;
 use crate::identity::NodeId;
 use crate::object::Key;
 use crate::object::context::Context;
-use crate::protocol::keys::KeysRequest;
+use crate::protocol::keys::{KeyBounds, KeysRequest};
 use crate::protocol::request::ListRequest;
 use crate::quorum::QuorumSettings;
 use crate::replica::Replica;
@@ -52,6 +52,7 @@ impl Node {
             shard: 0,
             bucket: object("b", b"k").bucket().clone(),
             prefix: Bytes::copy_from_slice(prefix),
+            bounds: KeyBounds::default(),
             after: None,
             limit: 1,
             ring: RingVersion(1),
@@ -61,16 +62,23 @@ impl Node {
     }
 
     fn keys(&mut self, prefix: &[u8]) -> Vec<Vec<u8>> {
-        let mut request = Self::request(prefix);
+        self.keys_within(prefix, KeyBounds::default())
+    }
+
+    fn keys_within(&mut self, prefix: &[u8], bounds: KeyBounds) -> Vec<Vec<u8>> {
+        let mut request = KeysRequest { bounds, ..Self::request(prefix) };
         let mut keys = Vec::new();
         loop {
-            let page = self
+            let mut page = self
                 .replica
                 .list_keys(&request, [PARTITION].into(), &self.disk, &mut self.out)
                 .expect("readable");
             if page.is_building {
                 self.sync();
                 continue;
+            }
+            if request.bounds.is_descending {
+                page.entries.reverse();
             }
             keys.extend(page.entries.iter().map(|entry| entry.key.key().as_bytes().to_vec()));
             let Some(end_key) = page.end_key else { return keys };
@@ -122,11 +130,12 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(32))]
+    #![proptest_config(ProptestConfig::with_cases(96))]
     #[test]
     fn lists_keys_in_order_regardless_of_write_time(
         [early, late, unsynced] in [(); 3].map(|()| prop::collection::vec(key(), 0..40)),
         (prefix, prefix_len) in (key(), prop_oneof![0..3_usize, 1999..2004_usize]),
+        (start, end, is_descending) in (prop::option::of(key()), prop::option::of(key()), any::<bool>()),
     ) {
         let (mut node, prefix) = (Node::start(Disk::default(), 1), &prefix[..prefix_len.min(prefix.len())]);
         for key in &early {
@@ -142,7 +151,14 @@ proptest! {
             node.put("b", key);
         }
         let expected: BTreeSet<_> = [early, late, unsynced].concat().into_iter().filter(|key| key.starts_with(prefix)).collect();
-        prop_assert_eq!(node.keys(prefix), Vec::from_iter(expected));
+        prop_assert_eq!(node.keys(prefix), Vec::from_iter(expected.clone()));
+        let start = start.unwrap_or_default();
+        let mut within: Vec<_> = expected.into_iter().filter(|key| *key >= start && end.as_ref().is_none_or(|end| key < end)).collect();
+        if is_descending {
+            within.reverse();
+        }
+        let bounds = KeyBounds { start: start.into(), end: end.map(Bytes::from), is_descending };
+        prop_assert_eq!(node.keys_within(prefix, bounds), within);
     }
 }
 

@@ -4,6 +4,7 @@
 //! first.
 
 use std::cell::{Cell, OnceCell, RefCell};
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -61,6 +62,15 @@ impl ReadStore for Preloaded<'_> {
 
     fn get_summarized(&self, key: &[u8]) -> Result<Option<Summarized>, StoreError> {
         self.object(key).map_or_else(|| self.store.get_summarized(key), |object| Ok(object.clone()))
+    }
+
+    fn scan_backward(
+        &self,
+        keyspace: Keyspace,
+        range: &Range<Bytes>,
+        limit: usize,
+    ) -> Result<Vec<ScanItem>, StoreError> {
+        self.store.scan_backward(keyspace, range, limit)
     }
 
     fn scan(

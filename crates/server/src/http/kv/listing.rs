@@ -14,6 +14,7 @@ use futures_util::future::try_join_all;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use stator_core::access::Permission;
 use stator_core::object::BucketName;
+use stator_core::protocol::keys::KeyBounds;
 use stator_core::protocol::request::ListEntry;
 use stator_db::{Error, KeyScan, Scan, Throttle, has_members};
 
@@ -23,12 +24,14 @@ use crate::clock;
 use crate::http::api_state::{ApiState, SharedApi};
 use crate::http::body;
 use crate::http::ndjson::{self, Source};
-use crate::http::path::{self, PREFIX, Target};
+use crate::http::path::{self, END, PREFIX, START, Target};
 use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::query::{DbOptions, QueryParams};
 
 pub(in crate::http) const PARAMS: &[&str] = &[
     PREFIX,
+    START,
+    END,
     "order",
     "values",
     "limit",
@@ -73,7 +76,7 @@ pub(super) async fn handle(
         &prefix.clone().unwrap_or_default(),
     );
     let listing = Listing {
-        order: Order::parse(&api, bucket, prefix, &params)?,
+        order: Order::parse(&api, bucket, prefix, parse_bounds(target.query, &params)?, &params)?,
         options: params.db_options()?,
         include: Include::parse(params.get("include"))?,
         key_format: KeyFormat::for_client(headers),
@@ -94,17 +97,32 @@ pub(super) async fn handle(
     Ok(response)
 }
 
+/// Returns `None` if the query has no bounds, and doesn't ask for descending order.
+fn parse_bounds(query: &[u8], params: &QueryParams) -> Result<Option<KeyBounds>, Problem> {
+    let (start, end) = (path::query_bytes(query, START)?, path::query_bytes(query, END)?);
+    let is_descending = params.get("order") == Some("desc");
+    let is_bounded = start.is_some() || end.is_some() || is_descending;
+    let (start, end) = (start.unwrap_or_default(), end.filter(|end| !end.is_empty()));
+    if end.as_ref().is_some_and(|end| *end < start) {
+        let detail =
+            "start= is greater than end=: swap them. start= is the lower bound in both orders";
+        return Err(Problem::new(kind::QUERY_INVALID, detail));
+    }
+    Ok(is_bounded.then_some(KeyBounds { start, end, is_descending }))
+}
+
 enum Order {
     Token(Scan),
     Key(KeyScan),
 }
 
 impl Order {
-    /// Parses the listing order. A prefix or a key-order cursor implies key order.
+    /// Parses the listing order. A prefix, a bound or a key-order cursor implies key order.
     fn parse(
         api: &ApiState,
         bucket: BucketName,
         prefix: Option<Bytes>,
+        bounds: Option<KeyBounds>,
         params: &QueryParams,
     ) -> Result<Self, Problem> {
         let view = api.backend.view();
@@ -113,20 +131,22 @@ impl Order {
             return Err(Problem::new(kind::NOT_MEMBER, detail));
         };
         let after = params.get("after");
-        let is_by_key = match params.choice("order", &["key", "token"])? {
-            Some(index) => index == 0,
-            None => prefix.is_some() || after.is_some_and(cursor::is_key_order),
+        let needs_key_order = prefix.is_some() || bounds.is_some();
+        let is_by_key = match params.choice("order", &["key", "token", "asc", "desc"])? {
+            Some(index) => index != 1,
+            None => needs_key_order || after.is_some_and(cursor::is_key_order),
         };
         if is_by_key {
             let after = after.map(cursor::decode_key).transpose()?;
-            let mut scan = KeyScan::new(bucket.clone(), prefix.unwrap_or_default(), after);
+            let mut scan = KeyScan::new(bucket.clone(), prefix.unwrap_or_default(), after)
+                .within(bounds.unwrap_or_default());
             api.client.restrict_scan(&mut scan, &bucket);
             return Ok(Self::Key(scan));
         }
-        if prefix.is_some() {
+        if needs_key_order {
             return Err(Problem::new(
                 kind::QUERY_INVALID,
-                "a listing with prefix= is in key order: leave out order=token",
+                "a listing with prefix=, start= or end= is in key order: leave out order=token",
             ));
         }
         Ok(Self::Token(Scan::new(ring, bucket, after.map(cursor::decode).transpose()?)))

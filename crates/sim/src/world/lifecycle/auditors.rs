@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use stator_core::feature::Feature;
 use stator_core::object::{Amount, BucketName, Metadata, ObjectKey, ObjectState, Value};
+use stator_core::protocol::keys::KeyBounds;
 use stator_core::quorum::QuorumSettings;
 use stator_core::time::WallTime;
 use stator_core::types::{Document, Update};
@@ -79,6 +81,16 @@ impl Auditor {
         Step::Write(slot, mutation)
     }
 
+    fn random_bounds(&self) -> KeyBounds {
+        let mut rng = self.rng.clone();
+        let mut bound = |slots: std::ops::Range<usize>| {
+            let key = self.key(slots.start + rng.index(slots.len()));
+            rng.roll(Chance::percent(40)).then(|| key.key().as_bytes().clone())
+        };
+        let (start, end) = (bound(0..KEYS / 2).unwrap_or_default(), bound(KEYS / 2..KEYS));
+        KeyBounds { start, end, is_descending: rng.roll(Chance::percent(50)) }
+    }
+
     /// Runs a step, and describes the mismatch if a comparison finds one.
     async fn execute(self, db: Db<'_>, step: Step) -> Result<Option<String>, Error> {
         let is_strong = self.bucket.is_strong();
@@ -101,8 +113,15 @@ impl Auditor {
         prefix: Option<String>,
         limit: u32,
     ) -> Result<Option<String>, Error> {
-        let order = if prefix.is_some() { "key" } else { "token" };
-        let entries = list_entries(db, self.bucket.clone(), prefix, limit).await?;
+        let is_by_key = prefix.is_some();
+        let order = if is_by_key { "key" } else { "token" };
+        let has_bounds = is_by_key && db.node().view().all_support(Feature::KeyRanges);
+        let bounds = if has_bounds { self.random_bounds() } else { KeyBounds::default() };
+        let entries = list_entries(db, self.bucket.clone(), prefix, bounds.clone(), limit).await?;
+        let names = || entries.iter().map(|entry| entry.key.key().as_bytes());
+        if is_by_key && !names().is_sorted_by(|a, b| bounds.precedes(a, b)) {
+            return Ok(Some(format!("listed {:?} for {bounds:?}", names().collect::<Vec<_>>())));
+        }
         let listing: BTreeMap<_, _> =
             entries.into_iter().map(|entry| (entry.key, entry.outline)).collect();
         let describe = |state: Option<&ObjectState>| match state {
@@ -112,11 +131,12 @@ impl Auditor {
             _ => "absent".to_owned(),
         };
         for key in (0..KEYS).map(|slot| self.key(slot)) {
-            let from_get = describe(Some(&db.get(&key).await?.state));
+            let state = db.get(&key).await?.state;
+            let from_get = describe(Some(&state).filter(|_| bounds.contains(key.key().as_bytes())));
             let from_listing = describe(listing.get(&key));
             if from_listing != from_get {
                 return Ok(Some(format!(
-                    "listed {key} in {order} order as {from_listing}, but a get finds it {from_get}"
+                    "listed {key} in {order} order within {bounds:?} as {from_listing}, but a get finds it {from_get}"
                 )));
             }
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{BucketName, Key, Metadata, ObjectKey, Value};
+use stator_core::protocol::keys::KeyBounds;
 use stator_core::protocol::request::{
     ListEntry, Outcome, RequestError, StrongOutcome, StrongResponse,
 };
@@ -177,11 +178,12 @@ pub(super) async fn list_entries(
     db: &Db<'_>,
     bucket: BucketName,
     prefix: Option<String>,
+    bounds: KeyBounds,
     limit: u32,
 ) -> Result<Vec<ListEntry>, Error> {
     let mut entries: Vec<ListEntry> = Vec::new();
     if let Some(prefix) = prefix {
-        let mut scan = KeyScan::new(bucket, prefix.into(), None);
+        let mut scan = KeyScan::new(bucket, prefix.into(), None).within(bounds);
         while !scan.is_done() {
             entries.extend(scan.next_page(db, limit).await?);
         }
@@ -201,7 +203,7 @@ async fn list(
     prefix: Option<String>,
     limit: u32,
 ) -> Result<Vec<String>, Error> {
-    let entries = list_entries(db, bucket, prefix, limit).await?;
+    let entries = list_entries(db, bucket, prefix, KeyBounds::default(), limit).await?;
     let live = entries.iter().filter(|entry| entry.outline.outlined_versions(db.now()).values > 0);
     let keys = live.map(|entry| String::from_utf8_lossy(entry.key.key().as_bytes()).into_owned());
     Ok(keys.filter(|key| !key.starts_with("ranking")).collect())

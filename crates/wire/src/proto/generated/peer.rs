@@ -286,6 +286,12 @@ pub(crate) struct Keys {
     pub(crate) partitions: ::prost::alloc::vec::Vec<u32>,
     #[prost(uint32, repeated, tag = "10")]
     pub(crate) unmoved: ::prost::alloc::vec::Vec<u32>,
+    #[prost(bytes = "bytes", tag = "11")]
+    pub(crate) start: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", optional, tag = "12")]
+    pub(crate) end: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bool, tag = "13")]
+    pub(crate) is_descending: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub(crate) struct KeysResponseMessage {

@@ -301,7 +301,7 @@ fn describe_param(name: &str) -> (Schema, &'static str, Value) {
         ),
         "order" => (
             plain(one_of(&["key", "token", "asc", "desc"])),
-            "For a listing, `key` or `token`: the default is `key` with a prefix, and otherwise `token`. For a sorted set, `asc` or `desc` by score.",
+            "For a listing, `key` (also `asc`), `desc` or `token`: the default is `key` with a prefix or a bound, and otherwise `token`. For a sorted set, `asc` or `desc` by score.",
             json!("key"),
         ),
         "min" | "max" => (
@@ -339,6 +339,16 @@ fn describe_param(name: &str) -> (Schema, &'static str, Value) {
             plain(text()),
             "Where to go on, as the last answer says, in hexadecimal digits.",
             json!("00ff"),
+        ),
+        "start" => (
+            plain(text()),
+            "The lowest key to list, in either order: bytes, percent-encoded.",
+            json!("2026/05"),
+        ),
+        "end" => (
+            plain(text()),
+            "Lists only the keys below this one, in either order.",
+            json!("2026/08"),
         ),
         "prefix" => (
             plain(text()),
