@@ -293,6 +293,9 @@ pub(crate) struct RangeArgs {
     /// Begin with the highest score
     #[arg(long)]
     pub(crate) desc: bool,
+    /// Skip this many members
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub(crate) offset: u64,
     /// The maximum number of members [default: all]
     #[arg(long, value_name = "N")]
     pub(crate) limit: Option<u64>,

@@ -18,7 +18,7 @@ pub(super) async fn run(args: RangeArgs) -> CommandResult {
     let set = args.connection.ring_client().await?.typed(bucket, key);
     let (min, max) = (args.min.unwrap_or(Bound::Unbounded), args.max.unwrap_or(Bound::Unbounded));
     let mut query = ScoreQuery::between((min, max));
-    query.is_descending = args.desc;
+    (query.is_descending, query.offset) = (args.desc, args.offset);
     let mut remaining = args.limit.unwrap_or(u64::MAX);
     while remaining > 0 {
         query.limit = remaining.min(PAGE_SIZE) as u32;

@@ -42,6 +42,7 @@ mod packages;
 mod permissions;
 mod privacy;
 mod pubsub;
+mod ranges;
 mod ready;
 mod records;
 mod redis;

@@ -98,7 +98,7 @@ fn narrow_user_lists_its_prefixes_in_order() {
             .cli(&[&["user", "add", "ann", "--token", "--grant", "cluster"], &grants[..]].concat()),
     );
     let list = |query: &str| -> Vec<serde_json::Value> {
-        let request = Request::get(format!("/v1/kv/shop?order=key{query}"));
+        let request = Request::get(format!("/v1/kv/shop?start={query}"));
         let response =
             node.send(&request.header("Authorization", &format!("Bearer {}", token.trim())));
         let body = String::from_utf8(response.body).expect("text");
@@ -121,6 +121,10 @@ fn narrow_user_lists_its_prefixes_in_order() {
             keys(&format!("&after={}", line["cursor"].as_str().expect("a cursor"))),
             keys("")[index + 1..]
         );
+        let mut earlier =
+            keys(&format!("&order=desc&after={}", line["cursor"].as_str().expect("a cursor")));
+        earlier.reverse();
+        assert_eq!(earlier, keys("")[..index]);
     }
 }
 

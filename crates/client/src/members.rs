@@ -38,6 +38,8 @@ pub struct ScoreQuery {
     pub is_descending: bool,
     /// The maximum number of members to return, up to 4,096.
     pub limit: u32,
+    /// The number of members to skip. It is ignored with `after`.
+    pub offset: u64,
     /// The [`ScorePage::next`] of the previous page.
     pub after: Option<String>,
 }
@@ -52,10 +54,27 @@ pub struct ScorePage {
     pub next: Option<String>,
 }
 
+/// A member's place in a sorted set.
+#[derive(Clone, Copy, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct MemberRank {
+    /// The number of members before it.
+    pub rank: u64,
+    /// Its score.
+    pub score: f64,
+}
+
 #[derive(Deserialize)]
 struct ScoredMember {
     member: String,
     score: serde_json::Value,
+    rank: Option<u64>,
+}
+
+impl ScoredMember {
+    fn score(&self) -> Option<f64> {
+        self.score.as_f64().or_else(|| self.score.as_str()?.parse().ok())
+    }
 }
 
 impl Default for ScoreQuery {
@@ -65,6 +84,7 @@ impl Default for ScoreQuery {
             max: Bound::Unbounded,
             is_descending: false,
             limit: 100,
+            offset: 0,
             after: None,
         }
     }
@@ -86,17 +106,25 @@ impl ScoreQuery {
     }
 
     pub(crate) fn query(&self) -> Query {
-        let format_bound = |bound| match bound {
-            Bound::Included(score) => Some(format!("{score}")),
-            Bound::Excluded(score) => Some(format!("({score}")),
-            Bound::Unbounded => None,
-        };
-        let order = if self.is_descending { "desc" } else { "asc" };
-        page_query(self.after.clone(), self.limit)
-            .with("order", Some(order.to_owned()))
-            .with("min", format_bound(self.min))
-            .with("max", format_bound(self.max))
+        let offset = (self.offset > 0 && self.after.is_none()).then(|| self.offset.to_string());
+        let query = page_query(self.after.clone(), self.limit).with("offset", offset);
+        with_scores(query, (self.min, self.max)).with("order", Some(order(self.is_descending)))
     }
+}
+
+pub(crate) fn order(is_descending: bool) -> String {
+    if is_descending { "desc" } else { "asc" }.to_owned()
+}
+
+pub(crate) fn with_scores(query: Query, scores: impl RangeBounds<f64>) -> Query {
+    let format_bound = |bound: Bound<&f64>| match bound {
+        Bound::Included(score) => Some(format!("{score}")),
+        Bound::Excluded(score) => Some(format!("({score}")),
+        Bound::Unbounded => None,
+    };
+    query
+        .with("min", format_bound(scores.start_bound()))
+        .with("max", format_bound(scores.end_bound()))
 }
 
 pub(crate) fn page_query(after: Option<String>, limit: u32) -> Query {
@@ -113,13 +141,18 @@ impl Client {
         Ok(MemberPage { members, next: next_cursor(response) })
     }
 
+    pub(crate) fn member_rank(
+        &self,
+        response: &Response<Bytes>,
+    ) -> Result<MemberRank, ClientError> {
+        let member = serde_json::from_slice::<ScoredMember>(response.body()).ok();
+        let rank = member
+            .and_then(|member| Some(MemberRank { rank: member.rank?, score: member.score()? }));
+        rank.ok_or_else(|| self.protocol_error("it is not a ranked member", Effect::Read))
+    }
+
     pub(crate) fn score_page(&self, response: &Response<Bytes>) -> Result<ScorePage, ClientError> {
-        let parse = |ScoredMember { member, score }| {
-            Some((
-                json::bytes(&member).ok()?,
-                score.as_f64().or_else(|| score.as_str()?.parse().ok())?,
-            ))
-        };
+        let parse = |line: ScoredMember| Some((json::bytes(&line.member).ok()?, line.score()?));
         let members = serde_json::from_slice::<Vec<ScoredMember>>(response.body()).ok();
         let members = members.and_then(|members| members.into_iter().map(parse).collect());
         let members = members.ok_or_else(|| {

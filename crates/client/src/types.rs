@@ -20,6 +20,7 @@
 pub use stator_db::json;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -28,14 +29,14 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, Response, StatusCode};
 pub use stator_core::object::{Amount, Sketch};
 use stator_core::time::WallTime;
-use stator_core::types::RETRY_WINDOW;
 pub use stator_core::types::{Document, Kind, Tally, TypeError, Update};
+use stator_core::types::{RETRY_WINDOW, parse_score};
 use uuid::Uuid;
 
 use crate::error::ClientError;
 use crate::human;
-use crate::members::page_query;
-pub use crate::members::{MemberPage, ScorePage, ScoreQuery};
+pub use crate::members::{MemberPage, MemberRank, ScorePage, ScoreQuery};
+use crate::members::{order, page_query, with_scores};
 use crate::outcome::Effect;
 use crate::path::{Query, direct_path};
 use crate::ring::RingClient;
@@ -44,7 +45,7 @@ use crate::transport::{Call, Client, SERVER_TIMEOUT, problem};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A typed object of any kind. [`Counter`], [`Set`] and [`Map`] are more convenient wrappers.
+/// A typed object of any kind. [`Counter`], [`Set`], [`SortedSet`] and [`Map`] are more convenient wrappers.
 #[derive(Clone, Debug)]
 pub struct TypedObject {
     path: String,
@@ -69,6 +70,11 @@ pub struct CounterWriter {
 #[derive(Clone, Debug)]
 pub struct Set(pub TypedObject);
 
+/// Members in the order of their scores. All increments of a score count.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct SortedSet(pub TypedObject);
+
 /// A map of named fields, each of which merges according to its own type.
 #[derive(Clone, Debug)]
 pub struct Map(pub TypedObject);
@@ -92,6 +98,11 @@ impl RingClient {
     /// Returns a handle to a set.
     pub fn set(&self, bucket: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> Set {
         Set(self.typed(bucket, key))
+    }
+
+    /// Returns a handle to a sorted set.
+    pub fn sorted_set(&self, bucket: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> SortedSet {
+        SortedSet(self.typed(bucket, key))
     }
 
     /// Returns a handle to a map.
@@ -338,6 +349,70 @@ impl Set {
             ))
             .await
             .map(drop)
+    }
+}
+
+impl SortedSet {
+    /// Sets a member's score.
+    pub async fn set(&self, member: impl Into<Bytes>, score: f64) -> Result<(), ClientError> {
+        let update = Update::Set(Document::Register(score.to_string().into()));
+        self.0.update(&Update::Scores([(member.into(), Some(update))].into())).await.map(drop)
+    }
+
+    /// Adds `delta` to a member's score at most once, and returns the node's view of the score.
+    pub async fn add(
+        &self,
+        member: impl Into<Bytes>,
+        delta: impl Into<Amount>,
+    ) -> Result<f64, ClientError> {
+        let update = Update::Scores([(member.into(), Some(Update::add(delta.into())))].into());
+        let Some(Document::Sorted(members)) = self.0.update(&update).await? else { return Ok(0.0) };
+        Ok(members.values().find_map(|text| parse_score(text)).unwrap_or_default())
+    }
+
+    /// Removes members.
+    pub async fn remove(
+        &self,
+        members: impl IntoIterator<Item: Into<Bytes>>,
+    ) -> Result<(), ClientError> {
+        let removals = members.into_iter().map(|member| (member.into(), None)).collect();
+        self.0.update(&Update::Scores(removals)).await.map(drop)
+    }
+
+    /// Reads a page of members.
+    pub async fn by_score(&self, range: &ScoreQuery) -> Result<ScorePage, ClientError> {
+        self.0.by_score(range).await
+    }
+
+    /// Counts the members whose scores are in a range, such as `5.0..` or `..`.
+    pub async fn count(&self, scores: impl RangeBounds<f64>) -> Result<u64, ClientError> {
+        let query = with_scores(Query::default().with("count", Some("true".to_owned())), scores);
+        let Some(response) = self.0.send_get(query).await? else { return Ok(0) };
+        serde_json::from_slice(response.body())
+            .map_err(|_| self.0.node().protocol_error("it is not a count", Effect::Read))
+    }
+
+    /// Returns a member's rank, where the lowest score has rank 0.
+    pub async fn rank(&self, member: impl AsRef<[u8]>) -> Result<Option<MemberRank>, ClientError> {
+        self.rank_in_order(member.as_ref(), false).await
+    }
+
+    /// Returns a member's rank, where the highest score has rank 0.
+    pub async fn rank_from_top(
+        &self,
+        member: impl AsRef<[u8]>,
+    ) -> Result<Option<MemberRank>, ClientError> {
+        self.rank_in_order(member.as_ref(), true).await
+    }
+
+    async fn rank_in_order(
+        &self,
+        member: &[u8],
+        is_descending: bool,
+    ) -> Result<Option<MemberRank>, ClientError> {
+        let query = Query::default().with_bytes("rank", Some(json::text(member).as_bytes()));
+        let response = self.0.send_get(query.with("order", Some(order(is_descending)))).await?;
+        response.map(|response| self.0.node().member_rank(&response)).transpose()
     }
 }
 

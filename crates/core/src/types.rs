@@ -35,7 +35,7 @@ pub use document::{Document, Kind, Tally, TypeError, Update, parse_score};
 pub use head_rank::{has_rival_heads, member_rank, rank_to_confirm, was_confirmed, was_emptied};
 pub use row::{Head, member_value};
 pub(crate) use runs::{created_at as counter_created_at, deleted as deleted_runs};
-pub use score::{Rank, Score, ScoreRange, parse_bound};
+pub use score::{Positions, Rank, Score, ScoreRange, parse_bound};
 pub use tallies::check_tallies;
 pub(crate) use tallies::{check_overwrite, continues_unseen_run};
 

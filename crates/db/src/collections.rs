@@ -2,11 +2,11 @@
 //! JSON; other buckets store mergeable rows ([`crate::typed`]).
 
 use bytes::Bytes;
-use stator_core::object::{Container, Metadata, ObjectKey, Value};
+use stator_core::object::{Metadata, ObjectKey, Value};
 use stator_core::protocol::request::{GetResponse, ListPosition, ReplicaCounts};
 use stator_core::strong::{Change, Condition};
 use stator_core::time::WallTime;
-use stator_core::types::{Document, Kind, Rank, Score, ScoreRange, TypeError, Update, parse_score};
+use stator_core::types::{Document, Kind, TypeError, Update};
 
 use crate::budget::NESTED_BYTES;
 use crate::typed::{self, MAX_DOCUMENT_BYTES, TypedObject};
@@ -129,36 +129,6 @@ impl Db<'_> {
             return Ok(self.document(key, kind).await?.map_or(0, |document| document.len()));
         }
         TypedObject::read(self, key).await?.require_kind(kind).await?.count(usize::MAX).await
-    }
-
-    /// Returns the first `limit` members of a sorted set whose scores are in `range`.
-    pub async fn range_by_score(
-        &self,
-        key: &ObjectKey,
-        range: &ScoreRange,
-        limit: usize,
-    ) -> Result<Vec<Rank>, Error> {
-        let document = if key.bucket().is_strong() {
-            self.document(key, Kind::Sorted).await?
-        } else {
-            let object = TypedObject::read(self, key).await?.require_kind(Kind::Sorted).await?;
-            if object.head.container(self.now()) != Some(Container::Sorted) {
-                return Ok(Vec::new());
-            }
-            if let Some(index_result) =
-                Box::pin(object.query_index(Container::Sorted, Some((range, limit)))).await?
-            {
-                let bytes =
-                    index_result.members.iter().map(|(_, name)| MEMBER_BYTES + name.len()).sum();
-                return self.budget.reserve(bytes).await.map(|()| index_result.members);
-            }
-            return Box::pin(object.scan_by_score(range, limit)).await;
-        };
-        let Some(Document::Sorted(members)) = document else { return Ok(Vec::new()) };
-        let rank = |(name, text): (Bytes, Bytes)| {
-            (Score::new(parse_score(&text).unwrap_or_default()), name)
-        };
-        Ok(range.select(members.into_iter().map(rank).collect(), limit))
     }
 
     /// Returns about `limit` members starting at `cursor`, which is 0 for the first page. A strong key

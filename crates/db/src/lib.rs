@@ -11,6 +11,7 @@
 //! objects      get, put and delete with contexts and siblings, as in the paper
 //! values       keys with one value, as Redis clients see them
 //! collections  sets, maps and other typed values, in any bucket
+//! ranks        a sorted set by score and by position
 //! strong       read-modify-write of a strong key, on a draft
 //! typed        the rows of a typed object in a bucket that is not strong
 //! regions      confirms the rows that a request has only read
@@ -33,6 +34,7 @@ pub mod json;
 mod keys;
 mod node;
 mod objects;
+mod ranks;
 mod regions;
 mod rescue;
 mod scan;

@@ -18,7 +18,9 @@ use stator_core::protocol::request::{
     GetResponse, ListEntry, ListPage, ListPosition, ListRequest, MemberListing, RequestError,
 };
 use stator_core::quorum::{Level, QuorumSettings};
-use stator_core::types::{Document, Head, Kind, Rank, Score, ScoreRange, TypeError, member_value};
+use stator_core::types::{
+    Document, Head, Kind, Positions, Rank, Score, ScoreRange, TypeError, member_value,
+};
 
 pub use self::update::UpdateOutcome;
 pub(crate) use self::update::{check_put_kind, expire, insert_as_sibling, put, retry, update};
@@ -44,6 +46,16 @@ pub(crate) struct TypedObject<'a> {
     key: &'a ObjectKey,
     pub(crate) reply: GetResponse,
     pub(crate) head: Head,
+}
+
+/// Some members of a sorted set, and counts from the same moment.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Selection {
+    /// The size of the whole collection.
+    pub(crate) count: usize,
+    /// The number of members in the score range. The indexes of older releases don't report it.
+    pub(crate) range_count: Option<usize>,
+    pub(crate) members: Vec<Rank>,
 }
 
 /// A page of members, ordered by position.
@@ -122,13 +134,15 @@ impl<'a> TypedObject<'a> {
         }
     }
 
-    /// Finds the first `limit` members of a sorted set's range without an index. It reads all members, but keeps
+    /// Finds members of a sorted set's range without an index. It reads all members, but keeps
     /// only candidates, so the set may exceed the read limit.
     pub(crate) async fn scan_by_score(
         &self,
         range: &ScoreRange,
-        limit: usize,
-    ) -> Result<Vec<Rank>, Error> {
+        positions: Positions,
+    ) -> Result<Selection, Error> {
+        let limit = positions.max_len().unwrap_or(usize::MAX);
+        let (mut count, mut range_count) = (0, 0);
         let size = |(_, name): &Rank| MEMBER_BYTES + name.len();
         let (mut ranks, mut after) = (Vec::new(), None);
         let (mut bytes, mut reserved_bytes) = (0, 0);
@@ -137,12 +151,13 @@ impl<'a> TypedObject<'a> {
             let db = self.db.with_budget(&scope);
             let object = TypedObject::new(&db, self.key, self.reply.clone());
             let page = object.page(Container::Sorted, after, PAGE_SIZE).await?;
+            count += page.members.len();
             let page_ranks = page
                 .members
                 .into_iter()
                 .map(|member| (Score::from_value(&member.value), member.name));
             for rank in page_ranks.filter(|rank| range.contains(rank)) {
-                bytes += size(&rank);
+                (bytes, range_count) = (bytes + size(&rank), range_count + 1);
                 ranks.push(rank);
             }
             drop(scope);
@@ -156,7 +171,8 @@ impl<'a> TypedObject<'a> {
             self.db.budget.reserve(bytes.saturating_sub(reserved_bytes)).await?;
             (reserved_bytes, after) = (reserved_bytes.max(bytes), page.next);
             if after.is_none() {
-                return Ok(range.select(ranks, limit));
+                let members = positions.take(range.select(ranks, limit));
+                return Ok(Selection { count, range_count: Some(range_count), members });
             }
         }
     }

@@ -4,12 +4,14 @@
 //! differ between two replicas, regardless of how many are equal. The filter is an invertible Bloom lookup
 //! table (Eppstein et al., "What's the Difference?", SIGCOMM 2011).
 
+use std::ops::Range;
+
 use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::object::Container;
 use crate::time::Stamp;
-use crate::types::{Rank, ScoreRange};
+use crate::types::{Positions, Rank, ScoreRange};
 
 /// Maximum number of members in one response.
 pub const MAX_RANKED_MEMBERS: u32 = 8192;
@@ -23,6 +25,20 @@ pub struct IndexQuery {
     pub width: u32,
     /// For a sorted set, the score range to return and the member limit.
     pub range: Option<(ScoreRange, u32)>,
+    /// The members of that range which the reader wants. If `None`, the response begins with the first, and has
+    /// neither a `range_count` nor scores in its filter.
+    pub positions: Option<Positions>,
+}
+
+impl IndexQuery {
+    /// The indexes of the members to return, if a replica has `range_count` in the range. The window has a margin,
+    /// since the members on which replicas differ shift the positions. It is empty only if the range is.
+    pub fn window(&self, range_count: usize) -> Range<usize> {
+        let limit = self.range.as_ref().map_or(0, |(_, limit)| *limit as usize);
+        let wanted = self.positions.unwrap_or(Positions::ALL).resolve(range_count);
+        let start = wanted.start.saturating_sub(self.width as usize);
+        start..range_count.min(wanted.end + self.width as usize).min(start + limit)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +56,8 @@ pub struct IndexPage {
     pub count: u64,
     pub filter: Filter,
     pub members: Vec<Rank>,
+    /// The number of members in the query's score range.
+    pub range_count: Option<u64>,
 }
 
 /// One state of a member.
@@ -49,6 +67,8 @@ pub struct Item {
     pub token: u64,
     /// A hash of the row.
     pub hash: u64,
+    /// The bits of the member's score, which the row determines. They tell the reader where a replica has ranked it.
+    pub score: u64,
 }
 
 impl Item {
@@ -68,12 +88,14 @@ struct Cell {
 }
 
 impl Cell {
+    /// The encoded size, without the score.
     const BYTES: usize = 24;
 
     const fn add(&mut self, other: Self, sign: i32) {
         self.item = Item {
             token: self.item.token ^ other.item.token,
             hash: self.item.hash ^ other.item.hash,
+            score: self.item.score ^ other.item.score,
         };
         self.checksum ^= other.checksum;
         self.count = self.count.wrapping_add(other.count.wrapping_mul(sign));
@@ -96,7 +118,7 @@ impl Filter {
     const ROWS: usize = 3;
     pub const MAX_WIDTH: u32 = 1024;
     /// Size of the widest filter.
-    pub const MAX_BYTES: usize = Self::ROWS * Self::MAX_WIDTH as usize * Cell::BYTES;
+    pub const MAX_BYTES: usize = Self::ROWS * Self::MAX_WIDTH as usize * size_of::<Cell>();
 
     pub fn new(width: u32) -> Self {
         Self(vec![Cell::default(); Self::ROWS * width as usize].into())
@@ -126,6 +148,10 @@ impl Filter {
             }
         }
         folded
+    }
+
+    pub fn clear_scores(&mut self) {
+        self.0.iter_mut().for_each(|cell| cell.item.score = 0);
     }
 
     /// Decodes the difference, or returns `None` if the filters are too narrow for it.
@@ -160,9 +186,17 @@ impl Filter {
         out.into()
     }
 
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
+    /// The score of each cell, or nothing if all are 0. They are encoded apart, since older releases have none.
+    pub fn scores(&self) -> Vec<u64> {
+        let scores = self.0.iter().map(|cell| cell.item.score);
+        if scores.clone().all(|score| score == 0) { Vec::new() } else { scores.collect() }
+    }
+
+    pub fn decode(bytes: &[u8], scores: &[u64]) -> Option<Self> {
+        let mut scores = scores.iter().copied();
         let cell = |mut bytes: &[u8]| {
-            let item = Item { token: bytes.get_u64(), hash: bytes.get_u64() };
+            let score = scores.next().unwrap_or(0);
+            let item = Item { token: bytes.get_u64(), hash: bytes.get_u64(), score };
             Cell { item, checksum: bytes.get_u32(), count: bytes.get_i32() }
         };
         let has_valid_len =
@@ -178,14 +212,16 @@ mod tests {
     fn filter(tokens: std::ops::Range<u64>, width: u32) -> Filter {
         let mut filter = Filter::new(Filter::MAX_WIDTH);
         for token in tokens {
-            filter.add(Item { token, hash: !token }, 1);
+            filter.add(Item { token, hash: !token, score: token * 3 }, 1);
         }
-        Filter::decode(&filter.folded(width).encode()).expect("a filter")
+        let filter = filter.folded(width);
+        Filter::decode(&filter.encode(), &filter.scores()).expect("a filter")
     }
 
     #[test]
     fn difference_is_exact_or_none() {
         let tokens = |items: Vec<Item>| {
+            assert!(items.iter().all(|item| item.score == item.token * 3));
             let mut tokens: Vec<u64> = items.iter().map(|item| item.token).collect();
             tokens.sort_unstable();
             tokens

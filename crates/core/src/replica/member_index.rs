@@ -7,13 +7,15 @@
 //! An index that is in use isn't evicted for another one, or several builders could evict each other forever. If
 //! there is no room, the reader reads all members instead.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+mod ranks;
+
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::ranks::Ranks;
 use super::limits::ReplicaLimits;
 use super::read::OldState;
 use super::rows::Rows;
@@ -24,7 +26,7 @@ use crate::protocol::members::{Filter, IndexPage, IndexQuery, IndexResponse, Ite
 use crate::protocol::store::{KeyRange, PAGE_BYTES};
 use crate::time::{Instant, Stamp};
 use crate::token::Token;
-use crate::types::{Rank, Score, ScoreRange, member_value};
+use crate::types::{Rank, Score, member_value};
 
 /// Minimum number of rows for an index to be retained. Smaller collections are reread for each query.
 const MIN_ROWS: usize = 128;
@@ -59,7 +61,7 @@ struct MemberIndex {
     count: u64,
     filter: Filter,
     /// The members in score order; `None` if the collection is unsorted or too large.
-    ranks: Option<BTreeSet<Rank>>,
+    ranks: Option<Ranks>,
     rank_bytes: usize,
     last_used: Instant,
 }
@@ -74,7 +76,7 @@ impl MemberIndex {
             unindexed: Some(StoreKey::range(first, last)),
             count: 0,
             filter: Filter::new(Filter::MAX_WIDTH),
-            ranks: (query.container == Container::Sorted).then(BTreeSet::new),
+            ranks: (query.container == Container::Sorted).then(Ranks::new),
             rank_bytes: 0,
             last_used: Instant::default(),
         }
@@ -96,10 +98,11 @@ impl MemberIndex {
             return;
         };
         self.count = self.count.saturating_add_signed(sign.into());
-        self.filter
-            .add(Item { token: key.token().get() as u64, hash: xxh3_64(row.as_bytes()) }, sign);
-        let Some(ranks) = &mut self.ranks else { return };
-        let (score, bytes) = (Score::from_value(&value), RANK_BYTES + name.len());
+        let score =
+            if self.container == Container::Sorted { Score::from_value(&value) } else { Score(0) };
+        let (token, hash) = (key.token().get() as u64, xxh3_64(row.as_bytes()));
+        self.filter.add(Item { token, hash, score: score.0 }, sign);
+        let (Some(ranks), bytes) = (&mut self.ranks, RANK_BYTES + name.len()) else { return };
         if sign > 0 {
             // Copy the name, since a slice would keep its whole row in memory.
             self.rank_bytes +=
@@ -110,36 +113,33 @@ impl MemberIndex {
     }
 
     fn query(&self, query: &IndexQuery) -> IndexResponse {
-        let members = match (&query.range, &self.ranks) {
+        let (members, range_count): (Vec<Rank>, _) = match (&query.range, &self.ranks) {
             (Some(_), None) => return IndexResponse::Unavailable,
             _ if self.unindexed.is_some() => return IndexResponse::Building,
-            (Some((range, limit)), Some(ranks)) => first_in_range(ranks, range, *limit as usize),
-            (None, _) => Vec::new(),
+            (Some((range, _)), Some(ranks)) => {
+                let positions = ranks.positions(range);
+                let member = |index: usize| {
+                    let position = if range.is_descending {
+                        positions.end - 1 - index
+                    } else {
+                        positions.start + index
+                    };
+                    ranks.get(position).clone()
+                };
+                (query.window(positions.len()).map(member).collect(), positions.len() as u64)
+            }
+            (None, _) => (Vec::new(), 0),
         };
         if members.iter().map(|(_, name)| name.len()).sum::<usize>() > PAGE_BYTES {
             return IndexResponse::Unavailable;
         }
-        IndexResponse::Ready(IndexPage {
-            count: self.count,
-            filter: self.filter.folded(query.width),
-            members,
-        })
+        let mut filter = self.filter.folded(query.width);
+        if query.positions.is_none() {
+            filter.clear_scores();
+        }
+        let range_count = query.positions.map(|_| range_count);
+        IndexResponse::Ready(IndexPage { count: self.count, filter, members, range_count })
     }
-}
-
-/// The first `limit` members of a range.
-fn first_in_range(ranks: &BTreeSet<Rank>, range: &ScoreRange, limit: usize) -> Vec<Rank> {
-    let ordered: Box<dyn Iterator<Item = &Rank>> = if range.is_descending {
-        let end = (Score(range.max.0.saturating_add(1)), Bytes::new());
-        Box::new(ranks.range(..range.after.as_ref().map_or(&end, |after| after.min(&end))).rev())
-    } else {
-        let start = (range.min, Bytes::new());
-        let after = range.after.as_ref().filter(|after| **after >= start);
-        Box::new(
-            ranks.range((after.map_or(Bound::Included(&start), Bound::Excluded), Bound::Unbounded)),
-        )
-    };
-    ordered.take_while(|rank| range.contains(rank)).take(limit).cloned().collect()
 }
 
 impl MemberIndexes {
@@ -272,7 +272,8 @@ impl MemberIndexes {
         assert_eq!(self.bytes, bytes, "the size of the indexes is tracked exactly");
         assert!(bytes <= self.max_bytes, "the indexes stay within their budget");
         for index in self.indexes.values() {
-            let sizes = index.ranks.iter().flatten().map(|(_, name)| RANK_BYTES + name.len());
+            let sizes =
+                index.ranks.iter().flat_map(Ranks::iter).map(|(_, name)| RANK_BYTES + name.len());
             assert_eq!(
                 index.rank_bytes,
                 sizes.sum::<usize>(),

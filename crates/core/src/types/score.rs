@@ -1,6 +1,6 @@
 //! The order of a sorted set's members, and ranges in that order.
 
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use bytes::Bytes;
 
@@ -39,6 +39,52 @@ pub fn parse_bound(text: &[u8]) -> Option<Bound<f64>> {
 
 /// A member's sort key: score, then name.
 pub type Rank = (Score, Bytes);
+
+/// The members from `first` to `last` within a [`ScoreRange`], both inclusive. As in Redis, -1 is its last member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Positions {
+    pub first: i64,
+    pub last: i64,
+}
+
+impl Positions {
+    pub const ALL: Self = Self { first: 0, last: -1 };
+    pub const NONE: Self = Self { first: 1, last: 0 };
+
+    pub fn page(offset: usize, limit: usize) -> Self {
+        let position = |number: usize| i64::try_from(number).unwrap_or(i64::MAX);
+        let Some(rest) = limit.checked_sub(1) else { return Self::NONE };
+        Self { first: position(offset), last: position(offset.saturating_add(rest)) }
+    }
+
+    /// The same members in the opposite order, if both positions count from the end.
+    pub const fn reversed(self) -> Option<Self> {
+        if self.first < 0 && self.last < 0 {
+            Some(Self { first: !self.last, last: !self.first })
+        } else {
+            None
+        }
+    }
+
+    /// How many leading members determine the result, unless a position counts from the end.
+    pub fn max_len(self) -> Option<usize> {
+        usize::try_from(self.last).ok().filter(|_| self.first >= 0).map(|last| last + 1)
+    }
+
+    /// The indexes in a range of `len` members.
+    pub fn resolve(self, len: usize) -> Range<usize> {
+        let index = |position: i64, extra: i128| {
+            let origin = if position < 0 { len as i128 } else { 0 };
+            (origin + i128::from(position) + extra).clamp(0, len as i128) as usize
+        };
+        let start = index(self.first, 0);
+        start..index(self.last, 1).max(start)
+    }
+
+    pub fn take<T>(self, mut members: Vec<T>) -> Vec<T> {
+        members.drain(self.resolve(members.len())).collect()
+    }
+}
 
 /// The members with scores from `min` to `max`, inclusive.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Uses the replicas' indexes to count a collection's members and to read them by score (safety rule 26,
+//! Uses the replicas' indexes to count a collection's members and to read them by score and position (safety rule 26,
 //! indexes).
 //!
 //! ```text
@@ -8,7 +8,7 @@
 //! The result equals that of merging all rows, but its cost depends on how much the replicas differ, not on
 //! the collection's size.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod window;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -19,9 +19,10 @@ use stator_core::protocol::members::{
 };
 use stator_core::protocol::request::ListPosition;
 use stator_core::token::Token;
-use stator_core::types::{Rank, Score, ScoreRange};
+use stator_core::types::{Positions, Score, ScoreRange};
 
-use super::{BATCH_SIZE, TypedObject};
+use self::window::Divergence;
+use super::{BATCH_SIZE, Selection, TypedObject};
 use crate::Error;
 
 /// The filter widths to try, in order. The first is enough for a few concurrent writes.
@@ -30,61 +31,43 @@ const FILTER_WIDTHS: [u32; 3] = [16, 128, Filter::MAX_WIDTH];
 /// The maximum number of requests while replicas build their indexes. Enough for 30 million rows.
 const MAX_BUILD_STEPS: usize = 16_384;
 
-/// The result of an index query, merged across a quorum.
-pub(crate) struct IndexResult {
-    pub(crate) count: usize,
-    pub(crate) members: Vec<Rank>,
-}
-
 impl TypedObject<'_> {
-    /// Returns the member count and the first members of a range. Returns `None` if the indexes can't provide
+    /// Returns the member count and some members of a range. Returns `None` if the indexes can't provide
     /// them, in which case the caller must read all members.
     pub(crate) async fn query_index(
         &self,
         container: Container,
-        selection: Option<(&ScoreRange, usize)>,
-    ) -> Result<Option<IndexResult>, Error> {
-        if !self.db.node.view().all_support(Feature::MemberIndexes) {
+        selection: Option<(&ScoreRange, Positions)>,
+    ) -> Result<Option<Selection>, Error> {
+        let view = self.db.node.view();
+        if !view.all_support(Feature::MemberIndexes) {
             return Ok(None);
         }
+        let has_positions = view.all_support(Feature::RankPositions);
         for width in FILTER_WIDTHS {
-            // Fetch extra members, since divergent ones may drop out of the range.
-            let fetch_limit = selection.map_or(0, |(_, limit)| {
-                limit.saturating_add(width as usize).min(MAX_RANKED_MEMBERS as usize)
-            });
-            let range = selection.map(|(range, _)| (range.clone(), fetch_limit as u32));
-            let query = IndexQuery { container, floor: self.head.floor, width, range };
-            let Some((first, others)) = self.fetch_index_pages(query).await? else {
-                return Ok(None);
+            // Older releases return a range from its start. Fetch extra members, since divergent ones may drop out.
+            let limit = |positions: Positions| {
+                let len = positions.max_len().filter(|_| !has_positions).unwrap_or(usize::MAX);
+                len.saturating_add(width as usize).min(MAX_RANKED_MEMBERS as usize) as u32
             };
-            let Some(divergent) = divergent_tokens(&first, &others) else { continue };
-            let Some(merged) = self.read_merged(container, &divergent).await? else {
-                return Ok(None);
+            let query = IndexQuery {
+                container,
+                floor: self.head.floor,
+                width,
+                range: selection.map(|(range, positions)| (range.clone(), limit(positions))),
+                positions: selection.map(|(_, positions)| positions).filter(|_| has_positions),
             };
-            let replaced_count = divergent.values().filter(|is_in_first| **is_in_first).count();
-            let count = (first.count as usize + merged.len()).saturating_sub(replaced_count);
-            let Some((range, limit)) = selection else {
-                return Ok(Some(IndexResult { count, members: Vec::new() }));
+            let Some((first, others)) = self.fetch_index_pages(&query).await? else { break };
+            let Some(divergence) = find_divergence(&first, &others) else { continue };
+            let Some(divergence) = self.read_merged(container, divergence).await? else { break };
+            let Some((_, positions)) = selection else {
+                let count = window::merged_count(&first, &divergence);
+                return Ok(Some(Selection { count, ..Selection::default() }));
             };
-            // If the first replica's page is full, ignore merged members beyond its end, since unfetched
-            // members may precede them.
-            let last = first.members.last().filter(|_| first.members.len() == fetch_limit).cloned();
-            let is_consistent = |name: &Bytes| {
-                divergent.is_empty()
-                    || !divergent
-                        .contains_key(&(self.key.member_key(container, name).token().get() as u64))
-            };
-            let consistent_members =
-                first.members.into_iter().filter(|(_, name)| is_consistent(name));
-            let merged_members = merged
-                .into_iter()
-                .filter(|rank| last.as_ref().is_none_or(|last| !range.precedes(last, rank)));
-            let members = range.select(consistent_members.chain(merged_members).collect(), limit);
-            if members.len() == limit || last.is_none() {
-                return Ok(Some(IndexResult { count, members }));
-            }
-            if fetch_limit == MAX_RANKED_MEMBERS as usize {
-                break;
+            let token_of = |name: &Bytes| self.key.member_key(container, name).token().get() as u64;
+            let selected = window::select(&query, positions, &first, &divergence, token_of);
+            if selected.is_some() || first.members.len() == MAX_RANKED_MEMBERS as usize {
+                return Ok(selected);
             }
         }
         Ok(None)
@@ -94,12 +77,12 @@ impl TypedObject<'_> {
     /// separately from the rest.
     async fn fetch_index_pages(
         &self,
-        query: IndexQuery,
+        query: &IndexQuery,
     ) -> Result<Option<(IndexPage, Vec<IndexPage>)>, Error> {
         for _ in 0..MAX_BUILD_STEPS {
             let scope = self.db.budget.scope();
             let responses = self
-                .list_or_query(&self.db.with_budget(&scope), None, 1, Some(&query))
+                .list_or_query(&self.db.with_budget(&scope), None, 1, Some(query))
                 .await?
                 .index_responses;
             if responses.contains(&IndexResponse::Unavailable) {
@@ -116,17 +99,17 @@ impl TypedObject<'_> {
         Ok(None)
     }
 
-    /// Reads the merged rows for `tokens`, and returns the live members. Returns `None` if two rows share a
-    /// token.
+    /// Adds the names and merged scores of the divergent members. Returns `None` if two rows share a token.
     async fn read_merged(
         &self,
         container: Container,
-        tokens: &BTreeMap<u64, bool>,
-    ) -> Result<Option<Vec<Rank>>, Error> {
+        mut divergence: Divergence,
+    ) -> Result<Option<Divergence>, Error> {
         let high_bits = self.key.token().member_range().0.get();
-        let tokens: Vec<Token> =
-            tokens.keys().map(|&low_bits| Token::new(high_bits | u128::from(low_bits))).collect();
-        let mut members = Vec::new();
+        let tokens: Vec<Token> = divergence
+            .keys()
+            .map(|&low_bits| Token::new(high_bits | u128::from(low_bits)))
+            .collect();
         for batch in tokens.chunks(BATCH_SIZE) {
             let scope = self.db.budget.scope();
             let db = self.db.with_budget(&scope);
@@ -138,34 +121,37 @@ impl TypedObject<'_> {
             .await?;
             for (&token, page) in batch.iter().zip(pages) {
                 let mut rows = page.entries.iter().filter(|row| row.key.token() == token);
-                let member = rows.next().and_then(|row| self.decode_member(row, container));
-                if rows.next().is_some() {
-                    return Ok(None);
-                }
-                let score = |value| {
-                    if container == Container::Sorted {
-                        Score::from_value(&value)
-                    } else {
-                        Score(0)
-                    }
-                };
-                members.extend(
-                    member.map(|(name, value)| (score(value), Bytes::copy_from_slice(&name))),
-                );
+                let (row, None) = (rows.next(), rows.next()) else { return Ok(None) };
+                let member = divergence.entry(token.get() as u64).or_default();
+                // Copy the name, since a slice would keep its whole row in memory.
+                member.name = row
+                    .and_then(|row| row.key.member())
+                    .map(|(_, name)| Bytes::copy_from_slice(&name));
+                member.merged_score =
+                    row.and_then(|row| self.decode_member(row, container)).map(|(_, value)| {
+                        if container == Container::Sorted {
+                            Score::from_value(&value)
+                        } else {
+                            Score(0)
+                        }
+                    });
             }
         }
-        Ok(Some(members))
+        Ok(Some(divergence))
     }
 }
 
-/// Returns the tokens of the members on which replicas differ, and whether the first replica has each.
-/// Returns `None` if there are too many for the filters.
-fn divergent_tokens(first: &IndexPage, others: &[IndexPage]) -> Option<BTreeMap<u64, bool>> {
-    let (mut in_first, mut tokens) = (BTreeSet::new(), BTreeSet::new());
+/// Finds the members on which replicas differ. Returns `None` if there are too many for the filters.
+fn find_divergence(first: &IndexPage, others: &[IndexPage]) -> Option<Divergence> {
+    let mut divergence = Divergence::new();
     for other in others {
         let difference = first.filter.difference(&other.filter)?;
-        in_first.extend(difference.ours.iter().map(|item| item.token));
-        tokens.extend(difference.ours.iter().chain(&difference.theirs).map(|item| item.token));
+        for item in difference.ours {
+            divergence.entry(item.token).or_default().first_score = Some(Score(item.score));
+        }
+        for item in difference.theirs {
+            divergence.entry(item.token).or_default();
+        }
     }
-    Some(tokens.into_iter().map(|token| (token, in_first.contains(&token))).collect())
+    Some(divergence)
 }

@@ -1,5 +1,4 @@
-//! Commands on sorted sets. Commands that depend on the order read the members starting from one end of the
-//! range.
+//! Commands on sorted sets.
 
 mod range;
 
@@ -79,9 +78,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     .keys(KeySpec::DestinationAndCounted),
 ];
 
-/// `ZRANK` searches this many leading members before it reads the whole set.
-const TOP_RANKS: i64 = 1000;
-
 /// A member and its score.
 pub(super) type ScoredMember = (Bytes, f64);
 
@@ -98,13 +94,9 @@ async fn read_range(
     range: Range,
 ) -> Result<Vec<ScoredMember>, Failure> {
     let Some(key) = call.key_to_read(name)? else { return Ok(Vec::new()) };
-    let (score_range, limit) = range.to_query();
-    let members = call.db.range_by_score(&key, &score_range, limit).await?.into_iter();
-    let mut members: Vec<ScoredMember> = members.map(|(score, name)| (name, score.get())).collect();
-    if score_range.is_descending {
-        members.reverse();
-    }
-    Ok(range.select(members))
+    let (score_range, positions) = range.to_query();
+    let members = call.db.range_by_score(&key, &score_range, positions).await?.into_iter();
+    Ok(members.map(|(score, name)| (name, score.get())).collect())
 }
 
 /// Reads all members of a sorted set. For a plain set, every score is 1.
@@ -314,7 +306,8 @@ async fn zpop(call: Call<'_>, order: Order) -> CommandResult {
 /// `ZCOUNT key min max`.
 async fn zcount(call: Call<'_>) -> CommandResult {
     let range = Range::parse(call.args_from(2), Some((RangeBy::Score, Ascending)))?;
-    Ok(Reply::count(read_range(call, call.arg(1), range).await?.len()))
+    let Some(key) = call.key_to_read(call.arg(1))? else { return Ok(Reply::count(0)) };
+    Ok(Reply::count(call.db.count_by_score(&key, &range.to_query().0).await?))
 }
 
 /// `ZSCORE key member`.
@@ -331,15 +324,9 @@ async fn zmscore(call: Call<'_>) -> CommandResult {
 
 /// `ZRANK` and `ZREVRANK key member`.
 async fn zrank(call: Call<'_>, order: Order) -> CommandResult {
-    // Try the leading members first, to avoid reading all of a large set.
-    for count in [TOP_RANKS, -1] {
-        let members = read_range(call, call.arg(1), Range::first(count, order)).await?;
-        let rank = members.iter().position(|(name, _)| name == call.arg(2));
-        if rank.is_some() || members.len() < TOP_RANKS as usize {
-            return Ok(rank.map_or(Reply::Null, Reply::count));
-        }
-    }
-    Ok(Reply::Null)
+    let Some(key) = call.key_to_read(call.arg(1))? else { return Ok(Reply::Null) };
+    let rank = call.db.rank(&key, call.arg(2), order == Descending).await?;
+    Ok(rank.map_or(Reply::Null, |(position, _)| Reply::count(position)))
 }
 
 /// `ZRANGE key start stop [BYSCORE] [REV] [LIMIT offset count] [WITHSCORES]` and its older variants.

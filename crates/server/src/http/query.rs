@@ -22,8 +22,10 @@ macro_rules! object_params {
 pub(super) const KEYED_PARAMS: &[&str] = object_params!([], [KEY]);
 
 /// Parameters of a `GET` of one object.
-pub(super) const GET_PARAMS: &[&str] =
-    object_params!(["tokens"], ["member", "limit", "after", "order", "min", "max", KEY]);
+pub(super) const GET_PARAMS: &[&str] = object_params!(
+    ["tokens"],
+    ["member", "limit", "after", "order", "min", "max", "offset", "rank", "count", KEY]
+);
 
 /// Parameters of a `POST` to one object.
 pub(super) const POST_PARAMS: &[&str] = object_params!(["add", "renew"], [KEY]);

@@ -11,6 +11,7 @@ mod counters;
 mod expiry;
 mod large_store;
 mod last_copy;
+mod ranks;
 mod regions;
 mod upgrade;
 

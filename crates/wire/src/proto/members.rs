@@ -5,11 +5,11 @@ use stator_core::protocol::members::{
     Filter, IndexPage, IndexQuery, IndexResponse, MAX_RANKED_MEMBERS,
 };
 use stator_core::time::Stamp;
-use stator_core::types::{Rank, Score, ScoreRange};
+use stator_core::types::{Positions, Rank, Score, ScoreRange};
 
 use super::field::{in_range, known_kind};
 use super::generated::peer::{
-    IndexQueryMessage, IndexResponseMessage, RankMessage, ScoreRangeMessage,
+    IndexQueryMessage, IndexResponseMessage, PositionsMessage, RankMessage, ScoreRangeMessage,
 };
 use crate::error::WireError;
 
@@ -37,6 +37,9 @@ impl From<&IndexQuery> for IndexQueryMessage {
             floor: query.floor.to_bits(),
             width: query.width,
             range,
+            positions: query
+                .positions
+                .map(|Positions { first, last }| PositionsMessage { first, last }),
         }
     }
 }
@@ -67,6 +70,9 @@ impl TryFrom<IndexQueryMessage> for IndexQuery {
             width: in_range("index_query.width", query.width, 1, Filter::MAX_WIDTH)?
                 .next_power_of_two(),
             range: range.transpose()?,
+            positions: query
+                .positions
+                .map(|PositionsMessage { first, last }| Positions { first, last }),
         })
     }
 }
@@ -77,16 +83,28 @@ impl From<&IndexResponse> for IndexResponseMessage {
             return Self { is_building: *response == IndexResponse::Building, ..Self::default() };
         };
         let members = page.members.iter().map(Into::into).collect();
-        Self { is_building: false, filter: Some(page.filter.encode()), count: page.count, members }
+        Self {
+            is_building: false,
+            filter: Some(page.filter.encode()),
+            count: page.count,
+            members,
+            range_count: page.range_count,
+            scores: page.filter.scores(),
+        }
     }
 }
 
 impl From<IndexResponseMessage> for IndexResponse {
     fn from(response: IndexResponseMessage) -> Self {
-        match response.filter.as_deref().and_then(Filter::decode) {
+        match response.filter.as_deref().and_then(|cells| Filter::decode(cells, &response.scores)) {
             Some(filter) => {
                 let members = response.members.into_iter().map(decode_rank).collect();
-                Self::Ready(IndexPage { count: response.count, filter, members })
+                Self::Ready(IndexPage {
+                    count: response.count,
+                    filter,
+                    members,
+                    range_count: response.range_count,
+                })
             }
             None if response.is_building => Self::Building,
             None => Self::Unavailable,

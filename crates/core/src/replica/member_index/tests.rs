@@ -1,3 +1,5 @@
+use std::ops::Bound;
+
 use proptest::prelude::*;
 
 use super::super::Write;
@@ -10,6 +12,7 @@ use crate::replica::quarantine::Quarantine;
 use crate::replica::{Replica, ReplicaLimits};
 use crate::time::WallTime;
 use crate::types::{Change, Document, Edit, Update};
+use crate::types::{Positions, ScoreRange};
 
 struct Leaderboard {
     replica: Replica,
@@ -58,6 +61,7 @@ impl Leaderboard {
             floor,
             width: 16,
             range: Some((range.clone(), 10)),
+            positions: Some(Positions::ALL),
         };
         self.replica.check_invariants();
         let Replica { member_indexes, buffer, limits, now, .. } = &mut self.replica;
@@ -158,7 +162,7 @@ proptest! {
     fn range_query_matches_sorted_model(
         (min, max, is_descending) in (-9..9_i8, -9..9_i8, any::<bool>()),
         after in prop::option::of((-9..9_i8, 0..200_u16)),
-        writes in prop::collection::vec((0..200_u16, prop::option::of(-9..9_i8)), 0..60),
+        writes in prop::collection::vec((0..200_u16, prop::option::of(-9..9_i8)), 0..900),
     ) {
         let mut range = ScoreRange::new(Bound::Included(min.into()), Bound::Excluded(max.into()), is_descending);
         range.after = after.map(|(score, member)| (Score::new(score.into()), Bytes::copy_from_slice(&member.to_be_bytes())));
@@ -167,6 +171,9 @@ proptest! {
         for (member, score) in writes {
             board.set(member, score);
         }
-        prop_assert_eq!(board.query_until_ready(&range).members, board.expected(&range));
+        let page = board.query_until_ready(&range);
+        prop_assert_eq!(page.members, board.expected(&range));
+        let ranks = board.scores.iter().map(|(member, score)| (Score::new((*score).into()), member.to_be_bytes().to_vec().into()));
+        prop_assert_eq!(page.range_count, Some(ranks.filter(|rank| range.contains(rank)).count() as u64));
     }
 }

@@ -1,11 +1,10 @@
 //! Selects members of a sorted set by rank or by score.
 
-use std::ops::{Bound, RangeBounds};
+use std::ops::Bound;
 
 use bytes::Bytes;
-use stator_core::types::{ScoreRange, parse_bound};
+use stator_core::types::{Positions, ScoreRange, parse_bound};
 
-use super::ScoredMember;
 use crate::call::is_option;
 use crate::{Failure, parse_integer};
 
@@ -31,17 +30,8 @@ pub(super) struct Range {
 
 #[derive(Clone, Copy, Debug)]
 enum Limits {
-    /// Both bounds are inclusive. Negative ranks count from the end.
-    Ranks {
-        first: i64,
-        last: i64,
-    },
-    Scores {
-        min: Bound<f64>,
-        max: Bound<f64>,
-        offset: i64,
-        count: i64,
-    },
+    Ranks(Positions),
+    Scores { min: Bound<f64>, max: Bound<f64>, offset: i64, count: i64 },
 }
 
 impl Range {
@@ -76,7 +66,9 @@ impl Range {
                     "syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
                 ));
             }
-            (RangeBy::Rank, None) => Limits::Ranks { first: number(start)?, last: number(stop)? },
+            (RangeBy::Rank, None) => {
+                Limits::Ranks(Positions { first: number(start)?, last: number(stop)? })
+            }
             (RangeBy::Score, limit) => {
                 let (min, max) =
                     if order == Order::Descending { (stop, start) } else { (start, stop) };
@@ -94,46 +86,18 @@ impl Range {
         Self { order, limits, with_scores: true }
     }
 
-    /// The score range and the number of members to fetch for [`Self::select`].
-    pub(super) fn to_query(self) -> (ScoreRange, usize) {
+    pub(super) fn to_query(self) -> (ScoreRange, Positions) {
         let is_descending = self.order == Order::Descending;
-        let size = |number: i64| usize::try_from(number).unwrap_or(usize::MAX);
         match self.limits {
+            Limits::Ranks(positions) => (ScoreRange::all(is_descending), positions),
             Limits::Scores { min, max, offset, count } => {
-                (ScoreRange::new(min, max, is_descending), size(offset).saturating_add(size(count)))
+                // A negative offset selects nothing, and a negative count means no limit.
+                let limit = usize::try_from(count).unwrap_or(usize::MAX);
+                let positions = usize::try_from(offset)
+                    .map_or(Positions::NONE, |offset| Positions::page(offset, limit));
+                (ScoreRange::new(min, max, is_descending), positions)
             }
-            Limits::Ranks { first: first @ ..0, last: ..0 } => {
-                (ScoreRange::all(!is_descending), size(first.saturating_neg()))
-            }
-            Limits::Ranks { first: 0.., last } => {
-                (ScoreRange::all(is_descending), size(last).saturating_add(1))
-            }
-            Limits::Ranks { .. } => (ScoreRange::all(is_descending), usize::MAX),
         }
-    }
-
-    /// Applies the range to `members`, which must be in ascending order.
-    pub(super) fn select(self, mut members: Vec<ScoredMember>) -> Vec<ScoredMember> {
-        if self.order == Order::Descending {
-            members.reverse();
-        }
-        let (offset, count) = match self.limits {
-            Limits::Scores { min, max, offset, count } => {
-                members.retain(|(_, score)| (min, max).contains(score));
-                (offset, count)
-            }
-            Limits::Ranks { first, last } => {
-                let resolve_rank = |rank: i64| {
-                    if rank < 0 { rank.saturating_add_unsigned(members.len() as u64) } else { rank }
-                };
-                let first = resolve_rank(first).max(0);
-                (first, resolve_rank(last).saturating_sub(first).saturating_add(1).max(0))
-            }
-        };
-        // A negative offset selects nothing, and a negative count means no limit.
-        let [offset, count] =
-            [offset, count].map(|number| usize::try_from(number).unwrap_or(usize::MAX));
-        members.into_iter().skip(offset).take(count).collect()
     }
 }
 

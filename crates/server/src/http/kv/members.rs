@@ -1,34 +1,25 @@
-//! Reads a large set or map in pages, and a sorted set by score.
-
-use std::ops::Bound;
+//! Reads a part of a collection: one member, or a page.
 
 use axum::body::Body;
 use axum::response::Response;
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use bytes::Bytes;
 use http::header::LAST_MODIFIED;
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
-use serde::Serialize;
+use http::{HeaderMap, HeaderName, HeaderValue};
 use stator_core::object::ObjectKey;
 use stator_core::protocol::request::GetResponse;
-use stator_core::types::{Document, Rank, Score, ScoreRange, parse_bound};
+use stator_core::types::Document;
 use stator_db::{ConfirmedReads, Db, Error, json, outline};
 
-use super::{get, headers, typed};
+use super::{get, headers, scores, typed};
 use crate::clock;
 use crate::http::api_state::ApiState;
 use crate::http::problem::{HandlerResult, Problem, kind};
 use crate::http::query::QueryParams;
 
 /// The header that carries the next page's cursor. Omitted on the last page.
-const NEXT: HeaderName = HeaderName::from_static("stator-next");
+pub(super) const NEXT: HeaderName = HeaderName::from_static("stator-next");
 
 const DEFAULT_LIMIT: u64 = 100;
 const MAX_LIMIT: u64 = 4096;
-
-/// The parameters that select a score range.
-const SCORE_PARAMS: [&str; 3] = ["order", "min", "max"];
 
 /// Whether a get requests a page of a collection's members.
 pub(super) fn is_requested(params: &QueryParams) -> bool {
@@ -36,7 +27,7 @@ pub(super) fn is_requested(params: &QueryParams) -> bool {
 }
 
 fn is_page(params: &QueryParams) -> bool {
-    SCORE_PARAMS.iter().chain(&["limit", "after"]).any(|name| params.get(name).is_some())
+    scores::PARAMS.iter().chain(&["limit", "after"]).any(|name| params.get(name).is_some())
 }
 
 pub(super) async fn handle(
@@ -62,12 +53,12 @@ async fn read(db: &Db<'_>, key: &ObjectKey, params: &QueryParams) -> HandlerResu
         }
         return Err(Problem::new(
             kind::QUERY_INVALID,
-            "member= reads one member: leave out limit, after, order, min and max",
+            "member= reads one member: leave out limit, after, and the parameters for sorted sets",
         ));
     }
     let limit = params.number("limit", 1..=MAX_LIMIT)?.unwrap_or(DEFAULT_LIMIT);
-    if SCORE_PARAMS.iter().any(|name| params.get(name).is_some()) {
-        by_score(db, key, params, limit as usize).await
+    if scores::PARAMS.iter().any(|name| params.get(name).is_some()) {
+        scores::read(db, key, params, limit as usize).await
     } else {
         page(db, key, params, limit as u32).await
     }
@@ -101,68 +92,7 @@ async fn page(db: &Db<'_>, key: &ObjectKey, params: &QueryParams, limit: u32) ->
     Ok(response)
 }
 
-/// A member of a sorted set.
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(in crate::http) struct ScoredMember {
-    /// Its name; `base64:…` if that is not UTF-8.
-    member: String,
-    /// A number, or `"inf"` or `"-inf"`.
-    score: serde_json::Value,
-}
-
-async fn by_score(
-    db: &Db<'_>,
-    key: &ObjectKey,
-    params: &QueryParams,
-    limit: usize,
-) -> HandlerResult {
-    let is_descending = params.choice("order", &["asc", "desc"])? == Some(1);
-    let mut range = ScoreRange::new(bound(params, "min")?, bound(params, "max")?, is_descending);
-    range.after = params.get("after").map(decode_cursor).transpose()?;
-    // Fetch one extra member to detect a next page.
-    let ranked = db.range_by_score(key, &range, limit + 1).await;
-    let mut ranked = ranked.map_err(Problem::from_read)?;
-    let next = ranked.get(limit).and(ranked.get(limit - 1)).map(encode_cursor);
-    ranked.truncate(limit);
-    let members: Vec<ScoredMember> = ranked
-        .iter()
-        .map(|(score, name)| ScoredMember {
-            member: json::text(name),
-            score: score_to_json(*score),
-        })
-        .collect();
-    let mut response = crate::http::json::response(StatusCode::OK, &members);
-    response.headers_mut().extend(next.and_then(|next| Some((NEXT, next.try_into().ok()?))));
-    Ok(response)
-}
-
-fn score_to_json(score: Score) -> serde_json::Value {
-    let text = score.get().to_string();
-    text.parse::<serde_json::Number>().map_or_else(|_| text.into(), Into::into)
-}
-
-fn bound(params: &QueryParams, name: &str) -> Result<Bound<f64>, Problem> {
-    let Some(text) = params.get(name) else { return Ok(Bound::Unbounded) };
-    parse_bound(text.as_bytes()).ok_or_else(|| {
-        Problem::new(
-            kind::QUERY_INVALID,
-            format!("{name}={text}: write a score such as 2.5, or (2.5 to leave that score out"),
-        )
-    })
-}
-
-fn encode_cursor((Score(score), name): &Rank) -> String {
-    URL_SAFE_NO_PAD.encode([&score.to_be_bytes(), &name[..]].concat())
-}
-
-fn decode_cursor(text: &str) -> Result<Rank, Problem> {
-    let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| invalid_cursor())?;
-    let (score, name) = bytes.split_first_chunk().ok_or_else(invalid_cursor)?;
-    Ok((Score(u64::from_be_bytes(*score)), Bytes::copy_from_slice(name)))
-}
-
-fn invalid_cursor() -> Problem {
+pub(super) fn invalid_cursor() -> Problem {
     Problem::new(
         kind::CURSOR_INVALID,
         "after= is not a valid cursor: send the Stator-Next of the previous page, unchanged",

@@ -129,7 +129,7 @@ fn components() -> ComponentsBuilder {
     schemas.add::<cluster::members::Document>();
     schemas.add::<cluster::plan::Document>();
     schemas.add::<kv::documents::Siblings>();
-    schemas.add::<kv::members::ScoredMember>();
+    schemas.add::<kv::scores::ScoredMember>();
     schemas.add::<kv::prefix_delete::Progress>();
     schemas.add_flattened::<kv::listing::line::Line>(&["values"]);
     schemas.add::<problem::Document>();

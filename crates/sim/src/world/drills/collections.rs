@@ -602,7 +602,7 @@ fn last_removal_undoes_no_concurrent_renewal() {
 }
 
 /// Runs a write on a node that is cut off.
-fn write_alone(drill: &mut Drill, node: usize, key: &ObjectKey, mutation: Mutation) {
+pub(super) fn write_alone(drill: &mut Drill, node: usize, key: &ObjectKey, mutation: Mutation) {
     let key = key.clone();
     let write = async move |db: Db<'_>| {
         let one = Some(Level::One);

@@ -1,6 +1,5 @@
 //! Each region serves by itself, and only all together destroy data (rule 32).
 
-use std::ops::Bound;
 use std::time::Duration;
 
 use stator_core::membership::admin::AdminRequest;
@@ -9,7 +8,7 @@ use stator_core::protocol::request::{Outcome, RequestError};
 use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::ring::StagedChange;
 use stator_core::token::Partition;
-use stator_core::types::{Document, Kind, ScoreRange, Update};
+use stator_core::types::{Document, Kind, Positions, ScoreRange, Update};
 use stator_db::{ConfirmedReads, Db, Error, Expiry, Mutation, Preconditions};
 
 use super::last_copy::{is_readable, wipe};
@@ -229,13 +228,7 @@ fn repeated_range_removal_outlives_its_region() {
             assert_eq!(drill.get(3, &ranks).map(|text| text.contains(r#""a""#)), Ok(true));
             let count = command(drill, 0, &ranks, async move |db, key| {
                 Ok(if uses_index {
-                    db.range_by_score(
-                        &key,
-                        &ScoreRange::new(Bound::Unbounded, Bound::Unbounded, false),
-                        10,
-                    )
-                    .await?
-                    .len()
+                    db.range_by_score(&key, &ScoreRange::all(false), Positions::ALL).await?.len()
                 } else {
                     db.document(&key, Kind::Sorted).await?.map_or(0, |members| members.len())
                 })

@@ -13,7 +13,7 @@ use stator_core::protocol::request::{
 };
 use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::time::Instant;
-use stator_core::types::{Document, Kind, Rank, Score, ScoreRange, Update, parse_score};
+use stator_core::types::{Document, Kind, Positions, Rank, Score, ScoreRange, Update, parse_score};
 use stator_db::{Db, Error, Expiry, KeyScan, Mutation, MutationOutcome, Preconditions, Put, Scan};
 
 use super::{LOCKS_BUCKET, SHOP_BUCKET, bucket};
@@ -28,8 +28,8 @@ const PREFIXES: [&str; 4] = ["a", "ab", "b", ""];
 
 /// The maximum size of a client's sorted set.
 const MAX_MEMBERS: u64 = 40;
-/// The number of top-ranked members that a client queries.
-const TOP_COUNT: usize = 5;
+/// The number of members that a client reads by position.
+const PAGE_SIZE: usize = 5;
 
 #[derive(Debug)]
 pub(super) struct Clients {
@@ -211,18 +211,27 @@ async fn list(
 
 /// Checks a sorted set's index against its merged rows. Skips the check if the rows change in the meantime.
 async fn check_rank_index(db: &Db<'_>, key: &ObjectKey) -> Result<Option<String>, Error> {
-    let range = ScoreRange::all(true);
     let before = db.document(key, Kind::Sorted).await?;
-    let indexed =
-        (db.count(key, Kind::Sorted).await?, db.range_by_score(key, &range, TOP_COUNT).await?);
-    if db.document(key, Kind::Sorted).await? != before {
-        return Ok(None);
-    }
-    let Some(Document::Sorted(members)) = before else { return Ok(None) };
+    let Some(Document::Sorted(members)) = before.clone() else { return Ok(None) };
     let rank = |(name, text): (Bytes, Bytes)| -> Rank {
         (Score::new(parse_score(&text).unwrap_or_default()), name)
     };
-    let merged = (members.len(), range.select(members.into_iter().map(rank).collect(), TOP_COUNT));
+    let all = ScoreRange::all(true);
+    let ranks = all.select(members.into_iter().map(rank).collect(), usize::MAX);
+    let middle = ranks.len() / 2;
+    let (page, (score, name)) = (Positions::page(middle, PAGE_SIZE), &ranks[middle]);
+    let upper_half = ScoreRange { min: *score, ..all.clone() };
+    let indexed = (
+        db.count(key, Kind::Sorted).await?,
+        db.range_by_score(key, &all, page).await?,
+        db.rank(key, name, true).await?,
+        db.count_by_score(key, &upper_half).await?,
+    );
+    if db.document(key, Kind::Sorted).await? != before {
+        return Ok(None);
+    }
+    let upper_count = ranks.iter().filter(|rank| upper_half.contains(rank)).count();
+    let merged = (ranks.len(), page.take(ranks.clone()), Some((middle, *score)), upper_count);
     Ok((indexed != merged)
         .then(|| format!("the index of {key} has {indexed:?}, and its rows {merged:?}")))
 }

@@ -346,6 +346,15 @@ pub(crate) struct IndexQueryMessage {
     pub(crate) width: u32,
     #[prost(message, optional, tag = "4")]
     pub(crate) range: ::core::option::Option<ScoreRangeMessage>,
+    #[prost(message, optional, tag = "5")]
+    pub(crate) positions: ::core::option::Option<PositionsMessage>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub(crate) struct PositionsMessage {
+    #[prost(sint64, tag = "1")]
+    pub(crate) first: i64,
+    #[prost(sint64, tag = "2")]
+    pub(crate) last: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct ScoreRangeMessage {
@@ -377,6 +386,10 @@ pub(crate) struct IndexResponseMessage {
     pub(crate) count: u64,
     #[prost(message, repeated, tag = "4")]
     pub(crate) members: ::prost::alloc::vec::Vec<RankMessage>,
+    #[prost(uint64, optional, tag = "5")]
+    pub(crate) range_count: ::core::option::Option<u64>,
+    #[prost(fixed64, repeated, tag = "6")]
+    pub(crate) scores: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub(crate) struct ListPageMessage {

@@ -2,7 +2,7 @@
 
 use stator_core::object::{Content, ObjectKey};
 use stator_core::protocol::request::GetResponse;
-use stator_core::types::{Document, Head, Kind, ScoreRange};
+use stator_core::types::{Document, Head, Kind, Positions, ScoreRange};
 use stator_db::{Db, Error, json};
 
 use super::super::format::MAX_EDITABLE_BYTES;
@@ -41,8 +41,13 @@ async fn sample(db: &Db<'_>, key: &ObjectKey, kind: Kind) -> Result<Option<Docum
         sample = sample.filter(|first| !first.is_empty()).or(Some(members));
         if bytes > MAX_EDITABLE_BYTES && kind == Kind::Sorted {
             // The highest scores are the most useful sample.
-            let top =
-                db.range_by_score(key, &ScoreRange::all(true), SCAN_PAGE_SIZE as usize).await?;
+            let top = db
+                .range_by_score(
+                    key,
+                    &ScoreRange::all(true),
+                    Positions::page(0, SCAN_PAGE_SIZE as usize),
+                )
+                .await?;
             return Ok(Some(Document::Sorted(
                 top.into_iter()
                     .map(|(score, name)| (name, score.get().to_string().into()))

@@ -61,7 +61,7 @@ fn get() -> OperationBuilder {
     );
     let date = "Sun, 06 Nov 1994 08:49:37 GMT";
     let single_value = ResponseBuilder::new()
-        .description("One value: its bytes, with the Content-Type that it was stored with. With `limit` or `after`, some members of a set or a map. With `order`, `min` or `max`, a JSON array of `ScoredMember`.")
+        .description("One value: its bytes, with the Content-Type that it was stored with. With `limit` or `after`, some members of a set or a map. With `order`, `min`, `max` or `offset`, a JSON array of `ScoredMember`. With `rank`, one of them. With `count`, a number.")
 .header("Stator-Next", header("The `after` of the next page of members; absent after the last one.", text(), json!("42")))
         .content(BYTES, bytes())
         .content("*/*", bytes())
@@ -102,8 +102,10 @@ fn get() -> OperationBuilder {
     .response("200", with_state_headers(single_value, replicas))
     .response("300", with_state_headers(multiple_choices, replicas))
     .response("304", with_state_headers(not_modified, replicas));
-    let read =
-        with_query_params(read, &["member", "limit", "after", "order", "min", "max", "tokens"]);
+    let read = with_query_params(
+        read,
+        &["member", "limit", "after", "order", "min", "max", "offset", "rank", "count", "tokens"],
+    );
     let extra_errors: &[Kind] =
         &[kind::UNSUPPORTED, kind::WRONG_TYPE, kind::TYPED_INVALID, kind::CURSOR_INVALID];
     let not_found = parts::problem(Intent::Read, &[kind::NOT_FOUND]);

@@ -304,6 +304,19 @@ fn describe_param(name: &str) -> (Schema, &'static str, Value) {
             "For a listing, `key` (also `asc`), `desc` or `token`: the default is `key` with a prefix or a bound, and otherwise `token`. For a sorted set, `asc` or `desc` by score.",
             json!("key"),
         ),
+        "offset" => {
+            (plain(integer(0)), "Skips this many members of a sorted set's range.", json!(20))
+        }
+        "rank" => (
+            plain(text()),
+            "Returns the position and score of this member of a sorted set.",
+            json!("ann"),
+        ),
+        "count" => (
+            plain(one_of(&["true", "false"])),
+            "Counts a sorted set's members from `min` to `max`.",
+            json!("true"),
+        ),
         "min" | "max" => (
             plain(text()),
             "A bound on the scores of a sorted set. With `(` before it, that score is left out.",
