@@ -310,7 +310,11 @@ impl Tasks {
         peer: NodeId,
         cx: &StepContext<'_>,
     ) -> bool {
-        if cx.readable.contains(partition) || !cx.view.is_in_other_region(peer) {
+        // A handover pulls nothing, and its local pulls are paused if a cancellation has caused it.
+        if cx.readable.contains(partition)
+            || !cx.view.is_in_other_region(peer)
+            || self.transfers.must_push(partition, peer)
+        {
             return false;
         }
         let Some(ring) = &cx.view.ring else { return false };
