@@ -156,6 +156,9 @@ impl Shard {
                     &mut self.shared.context(env),
                 );
             }
+            // It answers an earlier run with another number of shards, and could undo another shard's agreement.
+            ShardMessage::CollectResponse { partition, .. }
+                if !self.shared.slot.owns(partition) => {}
             ShardMessage::CollectResponse {
                 partition,
                 round,
