@@ -186,6 +186,27 @@ fn stopped_owner_may_also_need_the_removed_region() {
 }
 
 #[test]
+fn removing_a_leaver_that_a_refill_needs_requires_consent() {
+    let mut cluster = two_regions();
+    cluster.nodes[2].kill();
+    cluster.wait_down(0, "n3");
+    let eu = &cluster.nodes[0];
+    assert_success(&eu.cli(&["cluster", "leave", "--region", "us"]));
+    let version = version_to_commit(&stdout(&eu.cli(&["cluster", "plan"]))).expect("a plan");
+    assert_success(&eu.cli(&["cluster", "commit", "--version", &version]));
+    cluster.nodes[..2].iter_mut().for_each(Node::kill);
+    for node in &mut cluster.nodes[..2] {
+        node.lose_store();
+        node.start(&[]);
+    }
+    cluster.wait_down(0, "n3");
+    let remove = |flags: &[&str]| cluster.nodes[0].cli(&[&["cluster", "remove"], flags].concat());
+    let refusal = remove(&["--region", "us"]);
+    assert!(stderr(&refusal).contains("DANGER"), "{}{}", stdout(&refusal), stderr(&refusal));
+    assert_success(&remove(&["--dead", "n3", "--give-up", "n3"]));
+}
+
+#[test]
 fn forced_recovery_without_the_sources_of_a_refill_needs_consent() {
     let mut cluster = two_regions();
     cluster.nodes.iter_mut().for_each(Node::kill);
@@ -202,6 +223,29 @@ fn forced_recovery_without_the_sources_of_a_refill_needs_consent() {
     });
     assert!(!recover(&["--give-up", "n1"]).status.success());
     assert_success(&recover(&["--give-up", "n1,n2"]));
+}
+
+#[test]
+fn forced_recovery_in_a_region_that_is_being_filled_needs_consent() {
+    let mut cluster = Cluster::with_founder_flags(1, &["--init", "--partitions", "8"]);
+    cluster.add(2, &["--region", "us"]);
+    cluster.start_joining(1, &cluster.nodes[0].peer.clone());
+    let plan = wait_until("both joins are staged", || {
+        let plan = stdout(&cluster.nodes[0].cli(&["cluster", "plan"]));
+        (plan.contains("n2") && plan.contains("n3")).then_some(plan)
+    });
+    cluster.nodes[2].kill();
+    let version = version_to_commit(&plan).expect("a plan");
+    assert_success(&cluster.nodes[0].cli(&["cluster", "commit", "--version", &version]));
+    wait_until("n2 is a member", || {
+        (Cluster::document(&cluster.nodes[1])?["ring_version"].to_string() == version).then_some(())
+    });
+    cluster.nodes[0].kill();
+    wait_until("n1 is down", || {
+        let output = cluster.nodes[1].cli(&["cluster", "recover", "--force"]);
+        assert!(!output.status.success(), "{}", stdout(&output));
+        stderr(&output).contains("DANGER: no other node has a complete copy of 8").then_some(())
+    });
 }
 
 #[test]

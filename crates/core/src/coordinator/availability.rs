@@ -92,7 +92,15 @@ impl Availability<'_> {
                 .filter(|&&node| !self.unreadable.contains(&(node, partition)))
                 .count();
             let needed = if ring.has_several_regions() { owners.len().div_ceil(2) } else { 1 };
-            readable < needed.min(living.count()) && owners.iter().any(|node| dead.contains(node))
+            // An old owner keeps its copy until the new ones have all of it.
+            let old_owners = self
+                .view
+                .transition
+                .iter()
+                .filter(|change| change.is_moving(partition) && !change.is_marked_settled());
+            let mut sources =
+                owners.iter().chain(old_owners.flat_map(|change| change.old_owners(partition)));
+            readable < needed.min(living.count()) && sources.any(|node| dead.contains(node))
         };
         ring.partitions.all().filter(is_lost).count()
     }

@@ -69,7 +69,7 @@ pub(super) async fn stage(api: SharedApi, request: Request) -> HandlerResult {
     let cluster = cluster_status(&api, timeout, Intent::Write).await?;
     let changes = change::parse(&document, &cluster)?;
     for (staged, request) in changes.iter().cloned().enumerate() {
-        let response = refills::stage(&api, request, &cluster, timeout).await;
+        let response = refills::stage(&api, request, timeout).await;
         match response.map_err(|problem| problem.with_member("staged", json!(staged)))? {
             AdminResponse::Staged | AdminResponse::DeclaredDead { .. } => {}
             _ => return Err(Problem::unexpected_response(Intent::Write)),

@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use stator_core::coordinator::availability::Availability;
 use stator_core::identity::NodeId;
-use stator_core::membership::admin::{
-    AdminError, AdminRequest, AdminResponse, ClusterStatus, MemberState,
-};
+use stator_core::membership::admin::{AdminError, AdminRequest, AdminResponse};
 use stator_core::ring::view::{Suspicion, View};
 use stator_core::ring::{Plan, StagedChange};
+use stator_core::token::Partition;
 
 use super::availability::unreadable_replicas;
 use crate::http::api_state::ApiState;
@@ -28,8 +27,8 @@ async fn danger(api: &ApiState, dead: &BTreeSet<NodeId>) -> Result<Option<String
     for (member, report) in cluster.members.iter().zip(&reports) {
         match report {
             Some(report) => unreadable.extend(unreadable_replicas(member.id, &report.node)),
-            // It may have lost its store too.
-            None if view.suspected.contains_key(&member.id) && has_several_regions(&view) => {
+            // It may have lost its store too, even if it only stalls or its HTTP port can't be reached.
+            None if has_several_regions(&view) => {
                 unreadable.extend(ring.partitions.all().map(|partition| (member.id, partition)));
             }
             None => {}
@@ -43,7 +42,7 @@ async fn danger(api: &ApiState, dead: &BTreeSet<NodeId>) -> Result<Option<String
     };
     let partitions = availability.count_lost_refills(dead);
     Ok((partitions > 0).then(|| format!(
-        "DANGER: other owners of {partitions} partitions have lost their stores or are down, and may need the nodes that this \
+        "DANGER: other owners of {partitions} partitions have lost their stores or don't respond, and may need the nodes that this \
          removes: acknowledged writes may be lost, or all data in them. If any of these nodes can be reached again, wait for that"
     )))
 }
@@ -101,14 +100,10 @@ pub(super) async fn check_recovery(
 pub(in crate::http) async fn stage(
     api: &ApiState,
     request: AdminRequest,
-    cluster: &ClusterStatus,
     timeout: Duration,
 ) -> Result<AdminResponse, Problem> {
     if let AdminRequest::Stage { node, change: StagedChange::RemoveDead } = request
-        && cluster
-            .members
-            .iter()
-            .any(|member| (member.id, member.state) == (node, MemberState::Leaving))
+        && api.backend.view().ring.as_ref().is_some_and(|ring| !ring.members.contains_key(&node))
     {
         check_dead(api, &[node].into(), &BTreeSet::new()).await?;
     }
@@ -121,12 +116,20 @@ async fn check_dead(
     accepted: &BTreeSet<String>,
 ) -> Result<(), Problem> {
     let view = api.backend.view();
-    if has_several_regions(&view)
-        && let Some(danger) = danger(api, dead).await?
-    {
-        return require_consent(&view, dead, vec![danger], accepted);
-    }
-    Ok(())
+    let Some(ring) = view.ring.as_ref().filter(|_| has_several_regions(&view)) else {
+        return Ok(());
+    };
+    // For example, the survivors are a region that is still being filled.
+    let is_orphaned = |&partition: &Partition| {
+        let owners = &view.placement(ring, partition, None).read_ring.table[partition.index()];
+        owners.iter().any(|owner| dead.contains(owner))
+            && owners.iter().all(|owner| dead.contains(owner) || view.dead.contains(owner))
+    };
+    let orphans = ring.partitions.all().filter(is_orphaned).count();
+    let no_copy = (orphans > 0)
+        .then(|| format!("DANGER: no other node has a complete copy of {orphans} partitions"));
+    let dangers: Vec<String> = no_copy.into_iter().chain(danger(api, dead).await?).collect();
+    if dangers.is_empty() { Ok(()) } else { require_consent(&view, dead, dangers, accepted) }
 }
 
 fn require_consent(

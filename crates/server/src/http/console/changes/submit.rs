@@ -56,7 +56,7 @@ async fn stage(api: &ApiState, form: &Form) -> Result<&'static str, Problem> {
     let cluster = peer::cluster(api).await?;
     let mut outcome = "staged";
     for request in change::parse(&document(form)?, &cluster)? {
-        match refills::stage(api, request, &cluster, ADMIN_TIMEOUT).await? {
+        match refills::stage(api, request, ADMIN_TIMEOUT).await? {
             AdminResponse::Staged => {}
             AdminResponse::DeclaredDead { .. } => outcome = "dead",
             _ => return Err(Problem::unexpected_response(Intent::Write)),
