@@ -16,6 +16,7 @@ use stator_core::access::Denied;
 use stator_core::coordinator::{distant_regions, region_confirms};
 use stator_core::membership::admin::AdminResult;
 use stator_core::object::{BucketName, ObjectKey};
+use stator_core::protocol::members::IndexResponse;
 use stator_core::protocol::request::{
     ClientResult, ListEntry, ListPage, ListRequest, NewValue, Operation, Precedence, PutRequest,
     RequestError, Response,
@@ -25,6 +26,7 @@ use stator_core::ring::view::View;
 use stator_core::time::{Instant, WallTime};
 use stator_core::types::{Change, Seen};
 
+use crate::typed::TypedObject;
 use crate::{Db, Error, KeyLock, Node};
 
 /// The number of rows confirmed concurrently.
@@ -129,6 +131,14 @@ impl<'a> ConfirmedReads<'a> {
         let (page, distant) =
             join(self.list(request.clone(), timeout), self.list_distant(&request, timeout)).await;
         let (mut page, distant) = (page?, distant?);
+        // Their write quorum may still be there, so confirm all rows instead.
+        let distant = distant.unwrap_or_else(|| {
+            let index_responses = page.index_responses.first().map(|_| IndexResponse::Unavailable);
+            vec![ListPage {
+                index_responses: index_responses.into_iter().collect(),
+                ..ListPage::default()
+            }]
+        });
         let generation = Some(page.generation);
         for row in &page.entries {
             if !distant.iter().all(|page| has_row(page, row)) {
@@ -141,12 +151,12 @@ impl<'a> ConfirmedReads<'a> {
         Ok(page)
     }
 
-    /// Returns a page from as many other regions as must confirm a write.
+    /// Returns a page from as many other regions as must confirm a write, or `None` if too few have a read quorum.
     async fn list_distant(
         &self,
         request: &ListRequest,
         timeout: Duration,
-    ) -> Result<Vec<ListPage>, RequestError> {
+    ) -> Result<Option<Vec<ListPage>>, RequestError> {
         let view = self.db.node.view();
         let needed = region_confirms(&view, &view.bucket(&request.bucket), &self.db.quorum)?;
         let list_in = |region| {
@@ -161,13 +171,10 @@ impl<'a> ConfirmedReads<'a> {
                 Some(Ok(page)) => pages.push(page),
                 Some(Err(error @ RequestError::LaterRound(_))) => return Err(error),
                 Some(Err(_)) => {}
-                None => {
-                    let reachable = 1 + pages.len() as u8;
-                    return Err(RequestError::NotEnoughRegions { needed, reachable });
-                }
+                None => return Ok(None),
             }
         }
-        Ok(pages)
+        Ok(Some(pages))
     }
 
     async fn list(
@@ -260,16 +267,17 @@ impl Db<'_> {
         let scope = self.budget.scope();
         let db = self.with_budget(&scope);
         let mut read = db.get_row(entry.key.clone()).await?;
-        if !read.state.is_unwritten() && !read.state.vector().includes(entry.outline.vector()) {
+        if !read.state.vector().includes(entry.outline.vector()) {
             // The listing has met the only replica with the tombstone, and the read has not.
             let all =
                 QuorumSettings { r: Some(Level::All), mode: Some(QuorumMode::Strict), ..db.quorum };
-            read = db.with_quorum(all).get_row(entry.key.clone()).await?;
+            read = db.clone().with_quorum(all).get_row(entry.key.clone()).await?;
         }
-        if !read.state.is_unwritten() {
-            self.confirm_row(entry.key.clone(), read.seen()).await?;
-        }
-        Ok(())
+        let reads = ConfirmedReads::new(&db);
+        reads.rows.lock().add(&entry.key, read.seen(), 0);
+        // If it is an emptied collection, this reads the removals of its members.
+        TypedObject::new(&reads.db(), &entry.key, read).is_empty_collection().await?;
+        reads.confirm().await
     }
 
     async fn confirm_row(&self, key: ObjectKey, seen: Seen) -> Result<(), RequestError> {

@@ -9,7 +9,7 @@ use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::ring::StagedChange;
 use stator_core::token::Partition;
 use stator_core::types::{Document, Kind, Positions, ScoreRange, Update};
-use stator_db::{ConfirmedReads, Db, Error, Expiry, Mutation, Preconditions};
+use stator_db::{ConfirmedReads, Db, Error, Expiry, KeyScan, Mutation, Preconditions};
 
 use super::last_copy::{is_readable, wipe};
 use super::{Drill, add, in_field, key, run_drill_in};
@@ -241,6 +241,26 @@ fn repeated_range_removal_outlives_its_region() {
 }
 
 #[test]
+fn skipped_empty_collection_stays_empty_without_its_region() {
+    run_regions(&[3, 3], |drill| {
+        let set = key("default", "set");
+        let members = |is_present| Update::Members([("a".into(), is_present)].into());
+        drill.update(0, &set, members(true), Expiry::Never);
+        write_in_first_region_only(drill, |drill| {
+            drill.update(0, &set, members(false), Expiry::Never)
+        });
+        assert_eq!(drill.get(3, &set).as_deref(), Ok(r#"["a"]"#));
+        let confirmed = command(drill, 0, &set, async |db, key| {
+            let mut scan = KeyScan::new(key.bucket().clone(), "".into(), None);
+            db.confirm_skipped(&scan.next_page(db, 10).await?).await
+        });
+        assert_eq!(confirmed, Ok(()));
+        drill.kill(&[0, 1, 2]);
+        assert_eq!(drill.get(3, &set).as_deref(), Ok(""));
+    });
+}
+
+#[test]
 fn confirmation_spares_a_concurrent_write() {
     run_regions(&[3, 3], |drill| {
         let (session, cart) = (key("redis.0", "session"), key("redis.0", "cart"));
@@ -423,6 +443,25 @@ fn leaving_region_hands_over_its_last_writes_and_then_refuses_requests() {
         assert!(!drill.world.layout.ring.has_several_regions());
         assert_eq!(drill.get(0, &cart).as_deref(), Ok("apple"));
         assert_eq!(drill.get(3, &cart), Err(RequestError::NotMember.into()));
+    });
+}
+
+#[test]
+fn cancelled_owner_hands_over_to_the_other_region() {
+    run_regions(&[3, 3], |drill| {
+        let cart = key("default", "cart");
+        drill.set(0, &cart, "apple", Expiry::Never);
+        drill.commit(0, None, StagedChange::Replicas(2));
+        wait_until_settled(drill);
+        let spare = (0..3).find(|&node| !drill.stores(node, &cart)).expect("one has left the list");
+        let via = (spare + 1) % 3;
+        drill.split(&[spare], 20);
+        drill.commit(via, None, StagedChange::Replicas(3));
+        drill.wait(5);
+        drill.world.cancel_change(via);
+        drill.wait(30);
+        wait_until_settled(drill);
+        assert!(drill.world.layout.ring.cancellation.is_some());
     });
 }
 
