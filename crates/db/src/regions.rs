@@ -269,9 +269,7 @@ impl Db<'_> {
         let mut read = db.get_row(entry.key.clone()).await?;
         if !read.state.vector().includes(entry.outline.vector()) {
             // The listing has met the only replica with the tombstone, and the read has not.
-            let all =
-                QuorumSettings { r: Some(Level::All), mode: Some(QuorumMode::Strict), ..db.quorum };
-            read = db.clone().with_quorum(all).get_row(entry.key.clone()).await?;
+            read = db.clone().with_quorum(self.all_primaries()).get_row(entry.key.clone()).await?;
         }
         let reads = ConfirmedReads::new(&db);
         reads.rows.lock().add(&entry.key, read.seen(), 0);
@@ -281,6 +279,25 @@ impl Db<'_> {
     }
 
     async fn confirm_row(&self, key: ObjectKey, seen: Seen) -> Result<(), RequestError> {
+        match self.send_confirmation(key.clone(), seen).await {
+            Err(RequestError::LaterRound(_)) => {}
+            result => return result,
+        }
+        // A state from before a collection round must not be sent (rule 13).
+        let read =
+            Operation::Get { key: key.clone(), quorum: self.all_primaries(), with_context: false };
+        match self.node.request(read, self.remaining()).await? {
+            Response::Get(read) if read.state.is_unwritten() => Ok(()),
+            Response::Get(read) => self.send_confirmation(key, read.seen()).await,
+            _ => unreachable!("a get is answered with a state"),
+        }
+    }
+
+    fn all_primaries(&self) -> QuorumSettings {
+        QuorumSettings { r: Some(Level::All), mode: Some(QuorumMode::Strict), ..self.quorum }
+    }
+
+    async fn send_confirmation(&self, key: ObjectKey, seen: Seen) -> Result<(), RequestError> {
         let value = NewValue::Typed(Box::new(Change::confirmation(seen)));
         let (quorum, precedence) = (self.quorum, Precedence::Newest);
         let request = PutRequest { key, context: None, value, quorum, precedence };
