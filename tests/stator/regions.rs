@@ -188,10 +188,9 @@ fn stopped_owner_may_also_need_the_removed_region() {
 #[test]
 fn removing_a_leaver_that_a_refill_needs_requires_consent() {
     let mut cluster = two_regions();
+    assert_success(&cluster.nodes[0].cli(&["cluster", "leave", "--region", "us"]));
     cluster.nodes[2].kill();
-    cluster.wait_down(0, "n3");
     let eu = &cluster.nodes[0];
-    assert_success(&eu.cli(&["cluster", "leave", "--region", "us"]));
     let version = version_to_commit(&stdout(&eu.cli(&["cluster", "plan"]))).expect("a plan");
     assert_success(&eu.cli(&["cluster", "commit", "--version", &version]));
     cluster.nodes[..2].iter_mut().for_each(Node::kill);
@@ -227,7 +226,9 @@ fn forced_recovery_without_the_sources_of_a_refill_needs_consent() {
 
 #[test]
 fn forced_recovery_in_a_region_that_is_being_filled_needs_consent() {
-    let mut cluster = Cluster::with_founder_flags(1, &["--init", "--partitions", "8"]);
+    let mut cluster = Cluster::unstarted(1, &[]);
+    cluster.nodes[0].start(&["--init", "--partitions", "8"]);
+    cluster.nodes[0].wait_ready();
     cluster.add(2, &["--region", "us"]);
     cluster.start_joining(1, &cluster.nodes[0].peer.clone());
     let plan = wait_until("both joins are staged", || {

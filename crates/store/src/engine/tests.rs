@@ -71,7 +71,7 @@ fn apply(model: &mut Model, op: &WriteOp) {
     };
 }
 
-/// Returns the store's contents, and checks that scans and point reads agree.
+/// Returns the store's contents, and checks that scans in both directions and point reads agree.
 fn contents(engine: &Engine) -> Model {
     let mut model = Model::new();
     let full_range = KeyRange { from: Bytes::new(), to: Bytes::new() };
@@ -81,6 +81,18 @@ fn contents(engine: &Engine) -> Model {
             assert_eq!(engine.get(keyspace, &item.key).expect("read"), Some(value.clone()));
             model.insert((keyspace, item.key), value);
         }
+        let mut range = Bytes::new()..Bytes::from(vec![0xff; 64]);
+        let mut expected = model.iter().rev().filter(|((space, _), _)| *space == keyspace);
+        while let page @ [.., last] =
+            &engine.scan_backward(keyspace, &range, 7).expect("scanned")[..]
+        {
+            for item in page {
+                let value = item.value.as_ref().expect("intact");
+                assert_eq!(Some((&(keyspace, item.key.clone()), value)), expected.next());
+            }
+            range.end = last.key.clone();
+        }
+        assert_eq!(expected.next(), None);
     }
     model
 }

@@ -171,6 +171,9 @@ proptest! {
         for (member, score) in writes {
             board.set(member, score);
         }
+        if let Some(member) = board.expected(&range).pop().filter(|_| min % 2 == 0) {
+            range.after = Some(member);
+        }
         let page = board.query_until_ready(&range);
         prop_assert_eq!(page.members, board.expected(&range));
         let ranks = board.scores.iter().map(|(member, score)| (Score::new((*score).into()), member.to_be_bytes().to_vec().into()));

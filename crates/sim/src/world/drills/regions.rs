@@ -455,11 +455,12 @@ fn cancelled_owner_hands_over_to_the_other_region() {
         wait_until_settled(drill);
         let spare = (0..3).find(|&node| !drill.stores(node, &cart)).expect("one has left the list");
         let via = (spare + 1) % 3;
-        drill.split(&[spare], 20);
+        wipe(drill, &[spare]);
         drill.commit(via, None, StagedChange::Replicas(3));
         drill.wait(5);
         drill.world.cancel_change(via);
-        drill.wait(30);
+        drill.wait(5);
+        drill.start(&[spare]);
         wait_until_settled(drill);
         assert!(drill.world.layout.ring.cancellation.is_some());
     });
