@@ -1,16 +1,12 @@
-"""Gives the async and TypeScript clients the interface of the sync one, so that each scenario is written once."""
+"""Gives the async client the interface of the sync one, so that each scenario is written once."""
 
 import asyncio
 import inspect
 import itertools
-import json
 import os
-import re
-import shutil
-import subprocess
 import threading
 import time
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
 from unittest import mock
@@ -107,121 +103,3 @@ class Blocking:
     def __getattr__(self, name):
         value = getattr(self.inner, name)
         return (lambda *args, **options: self.adapter.resolve(value(*args, **options))) if callable(value) else value
-
-
-class TypeScript:
-    """Calls the client in a Node.js process (bridge.mjs). Functions are passed as their `script`."""
-
-    def __init__(self):
-        script = shutil.copy(Path(__file__).with_name("bridge.mjs"), WORK / "app")
-        self.process = subprocess.Popen(["node", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-        self.ids, self.pending, self.mutex = itertools.count(), {}, threading.Lock()
-        threading.Thread(target=self.receive, daemon=True).start()
-
-    def connect(self, endpoints=None, env=None, **options):
-        return self.call(0, "connect", env or {}, endpoints=endpoints, **{"timeout": TIMEOUT} | options)
-
-    def set_clock(self, step):
-        self.call(0, "setClock", step)
-
-    def simulate(self, endpoints, script):
-        return self.call(0, "simulate", endpoints, script)
-
-    def add_concurrently(self, counter, times, *field):
-        self.call(0, "addConcurrently", counter, times, *field)
-
-    def receive(self):
-        for line in self.process.stdout:
-            reply = json.loads(line)
-            self.pending.pop(reply["id"]).set_result(reply)
-        for future in list(self.pending.values()):
-            future.set_exception(AssertionError("the Node.js process has ended"))
-
-    def call(self, handle, method, *args, **options):
-        for name in {"timeout", "wait"} & options.keys():
-            options[f"{name}_ms"] = options.pop(name) * 1000
-        if method == "update" and len(args) == 2:
-            args += (options.pop("merge", None),)
-        if options:
-            args += ({camel_case(name): value for name, value in options.items()},)
-        future, id = Future(), next(self.ids)
-        self.pending[id] = future
-        message = json.dumps({"id": id, "handle": handle, "method": camel_case(method), "args": args}, default=encode)
-        # JSON has no word for infinity.
-        message = re.sub(r"(?<=: )(-?)Infinity(?=[,}])", r"\g<1>1e999", message)
-        with self.mutex:
-            self.process.stdin.write(message.encode() + b"\n")
-            self.process.stdin.flush()
-        return self.decode(future.result(TIMEOUT))
-
-    def decode(self, reply):
-        match reply:
-            case {"error": "TypeError", "message": message}:
-                raise ValueError(message)
-            case {"error": name, "message": message}:
-                error = getattr(stator, name, AssertionError)(message)
-                vars(error).update({name: reply.get(name) for name in ("status", "code", "version")})
-                raise error
-            case {"handle": handle}:
-                return Remote(self, handle)
-            case {"set": members}:
-                return set(members)
-            case {"bytes": data}:
-                return bytes(data)
-            case {"page": members}:
-                return stator.Page(self.decode(members), reply.get("next"))
-            case {"scores": scores}:
-                return stator.Page([(member, float(score)) for member, score in scores], reply.get("next"))
-            case {"event": {"key": key, "cursor": cursor, "entry": entry}}:
-                return stator.ListedEntry(key, cursor, self.decode(entry))
-            case {"event": {"key": key, "cursor": cursor}}:
-                return stator.ListedKey(key, cursor)
-            case {"event": {"type": "collection", "key": key, "kind": kind, "entry": entry}}:
-                return stator.Collection(key, kind, self.decode(entry))
-            case {"event": {"type": "members", "key": key, "members": members, "removed": removed}}:
-                return stator.Members(key, self.decode(members), removed)
-            case {"event": {"type": "put", "key": key, "entry": entry}}:
-                return stator.Put(key, self.decode(entry))
-            case {"event": {"type": "delete", "key": key}}:
-                return stator.Delete(key)
-            case {"event": {"position": position, "caughtUp": caught_up}}:
-                return stator.Position(position, caught_up)
-        return reply.get("value")
-
-    def close(self):
-        self.process.kill()
-        self.process.wait()
-
-
-def camel_case(name):
-    first, *rest = name.split("_")
-    return first + "".join(word.title() for word in rest)
-
-
-def encode(value):
-    if isinstance(value, Remote):
-        return {"$handle": value.handle}
-    if isinstance(value, bytes):
-        return {"$bytes": list(value)}
-    if value is stator.BYTES or value is stator.latest:
-        return {"$script": "stator.BYTES" if value is stator.BYTES else "stator.latest"}
-    return {"$script": value.script}
-
-
-class Remote:
-    def __init__(self, adapter, handle):
-        self.adapter, self.handle = adapter, handle
-
-    def __getattr__(self, name):
-        if name in ("value", "values", "context", "version", "expires", "token", "held"):
-            return self.adapter.call(self.handle, name)
-        return lambda *args, **options: self.adapter.call(self.handle, name, *args, **options)
-
-    def __iter__(self):
-        return self
-
-    def __next__(self):
-        return self.next() or next(iter(()))
-
-    def close(self):
-        self.adapter.call(self.handle, "return")

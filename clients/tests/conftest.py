@@ -6,6 +6,7 @@ import pytest
 
 import adapters
 from nodes import BINARY, LineProxy, LossyProxy, cluster
+from typescript_adapter import TypeScript
 
 
 def pytest_collection_modifyitems(items):
@@ -22,7 +23,7 @@ def pytest_itemcollected(item):
 
 @pytest.fixture(scope="session")
 def languages():
-    started = {"sync": adapters.Sync(), "async": adapters.Async(), "typescript": adapters.TypeScript()}
+    started = {"sync": adapters.Sync(), "async": adapters.Async(), "typescript": TypeScript()}
     yield started
     for adapter in started.values():
         adapter.close()

@@ -14,7 +14,6 @@ from pathlib import Path
 import httpx
 import pytest
 
-import adapters
 import stator
 from nodes import TIMEOUT, cluster, eventually, free_address
 
@@ -252,7 +251,8 @@ def test_compare_and_set(db, name):
 
 def acquire(db, *args, **options):
     lock = db.lock(*args, **options)
-    return lock if isinstance(lock, adapters.Remote) else lock.acquire()
+    # Only Python takes the lock in a second step.
+    return lock if getattr(type(lock), "is_remote", False) else lock.acquire()
 
 
 def test_a_lock_is_renewed(language, db, name):

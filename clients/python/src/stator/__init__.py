@@ -2,14 +2,16 @@
 
 from ._async import AsyncBucket, AsyncClient, AsyncCounter, AsyncLock, AsyncMap, AsyncSet, AsyncSortedSet
 from ._documents import Field, Kind
+from ._duration import Duration
 from ._feed import Collection, Delete, Event, MemberEvent, Members, Position, Put
-from ._listing import ListedEntry, ListedKey
-from ._objects import Quorums
+from ._listing import ListedEntry, ListedKey, Range
+from ._objects import Properties, Quorums
 from ._sync import Bucket, Client, Counter, Lock, Map, Set, SortedSet
 from ._types import Page
 from ._values import BYTES, JSON, TEXT, Codec, Entry, latest
 from .errors import (
     AccessError,
+    BatchError,
     ConditionFailedError,
     DecodeError,
     IndeterminateError,
@@ -24,9 +26,9 @@ from .errors import (
 
 __all__ = [
     "BYTES", "JSON", "TEXT", "AccessError", "AsyncBucket", "AsyncClient", "AsyncCounter", "AsyncLock", "AsyncMap",
-    "AsyncSet", "AsyncSortedSet", "Bucket", "Client", "Codec", "Collection", "ConditionFailedError", "Counter",
-    "DecodeError", "Delete", "Entry", "Event", "Field", "IndeterminateError", "Kind", "ListedEntry", "ListedKey",
-    "Lock", "LockHeldError", "LockLostError", "Map", "MemberEvent", "Members", "Page", "Position",
-    "PositionExpiredError", "Put", "Quorums", "RefusedError", "Set", "SiblingsError", "SortedSet", "StatorError",
-    "UnavailableError", "latest",
+    "AsyncSet", "AsyncSortedSet", "BatchError", "Bucket", "Client", "Codec", "Collection", "ConditionFailedError",
+    "Counter", "DecodeError", "Delete", "Duration", "Entry", "Event", "Field", "IndeterminateError", "Kind",
+    "ListedEntry", "ListedKey", "Lock", "LockHeldError", "LockLostError", "Map", "MemberEvent", "Members", "Page",
+    "Position", "PositionExpiredError", "Properties", "Put", "Quorums", "Range", "RefusedError", "Set", "SiblingsError",
+    "SortedSet", "StatorError", "UnavailableError", "latest",
 ]  # fmt: skip

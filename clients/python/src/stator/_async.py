@@ -1,8 +1,9 @@
 """The asyncio client. It only does I/O; the decisions are in the `Steps` classes."""
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Coroutine
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Hashable
+from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
+from copy import copy
 from functools import wraps
 from typing import Any, Concatenate, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 
@@ -10,14 +11,16 @@ import httpx
 
 from ._client import BaseClient, Handle, LockHandle, TypedHandle
 from ._feed import Event, Feed, MemberEvent
-from ._listing import Deletion, ListedEntry, ListedKey
+from ._listing import Deletion, ListedEntry, ListedKey, Range
 from ._lock import prefer_body_error
 from ._objects import BucketSteps, Quorums
+from ._queues import Queues, update_key
 from ._route import Sleep, Steps
 from ._stream import Stream, key_of
 from ._transport import MAX_IN_FLIGHT, BaseDriver, Operation, arguments, on_failure
 from ._types import MAX_INCREMENTS_IN_FLIGHT, CounterSteps, MapSteps, SetSteps, SortedSetSteps, TypedSteps
 from ._values import JSON, Codec, Merge
+from .errors import StatorError
 
 P = ParamSpec("P")
 S = TypeVar("S")
@@ -30,8 +33,39 @@ class _Driver(BaseDriver):
         # Excess operations wait here, before their timeout starts.
         self.operations = asyncio.Semaphore(MAX_IN_FLIGHT)
         self.http = httpx.AsyncClient(**self.httpx_options)
+        self.tasks: set[asyncio.Task[None]] = set()
+        self._updates = Queues(asyncio.Lock)
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Runs work that must survive its caller's cancellation. Closing the client waits for it."""
+
+        def finish(task: asyncio.Task[None]) -> None:
+            self.tasks.discard(task)
+            if not task.cancelled():
+                task.exception()  # Otherwise asyncio logs it if the caller has gone.
+
+        task = asyncio.create_task(work)
+        self.tasks.add(task)
+        task.add_done_callback(finish)
+        return task
+
+    @asynccontextmanager
+    async def turn(self, key: Hashable) -> AsyncIterator[None]:
+        with self._updates.join(key) as queue:
+            has_turn, completed = False, None
+            try:
+                while not has_turn and completed != queue.completed:
+                    completed = queue.completed
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(self.route.timeout):
+                            has_turn = await queue.lock.acquire()
+                yield
+            finally:
+                if has_turn:
+                    queue.lock.release()
 
     async def run(self, steps: Steps[T]) -> T:
+        self.check_fork()
         operation = Operation(steps)
         for step in operation:
             if isinstance(step, Sleep):
@@ -55,13 +89,15 @@ class _Driver(BaseDriver):
 
 
 def _awaitable(
-    steps: Callable[Concatenate[S, P], Steps[T]], *, counts: bool = False
+    steps: Callable[Concatenate[S, P], Steps[T]], *, counts: bool = False, queues: bool = False
 ) -> Callable[Concatenate[S, P], Coroutine[Any, Any, T]]:
     @wraps(steps)
     async def method(self: S, /, *args: P.args, **kwargs: P.kwargs) -> T:
         assert isinstance(self, Handle)
         driver: _Driver = self._driver
-        async with driver.increments if counts else driver.operations:
+        driver.check_fork()
+        turn = driver.turn(update_key(self, args, kwargs)) if queues else nullcontext()
+        async with turn, driver.increments if counts else driver.operations:
             return await driver.run(steps(self, *args, **kwargs))
 
     return method
@@ -73,22 +109,23 @@ class AsyncBucket(BucketSteps[T], Handle[_Driver]):
     get = _awaitable(BucketSteps._get)
     put = _awaitable(BucketSteps._put)
     delete = _awaitable(BucketSteps._delete)
-    update = _awaitable(BucketSteps._update)
+    update = _awaitable(BucketSteps._update, queues=True)
+    get_many = _awaitable(BucketSteps._get_many)
+    put_many = _awaitable(BucketSteps._put_many)
+    delete_many = _awaitable(BucketSteps._delete_many)
+    configure = _awaitable(BucketSteps._configure)
+    properties = _awaitable(BucketSteps._properties)
     drop = _awaitable(BucketSteps._drop)
 
-    async def keys(
-        self, *, prefix: str = "", after: str | None = None, limit: int | None = None
-    ) -> AsyncGenerator[ListedKey, None]:
-        """Yields the keys that begin with `prefix`, in the order of their bytes, and continues if a node fails."""
-        async with aclosing(self._driver.stream(self._listing(prefix, after, limit))) as lines:
+    async def keys(self, **keys: Unpack[Range]) -> AsyncGenerator[ListedKey, None]:
+        """Yields a range of keys in the order of their bytes, and continues if a node fails."""
+        async with aclosing(self._driver.stream(self._listing(keys))) as lines:
             async for line in lines:
                 yield ListedKey(key_of(line), line["cursor"])
 
-    async def entries(
-        self, *, prefix: str = "", after: str | None = None, limit: int | None = None
-    ) -> AsyncGenerator[ListedEntry[T], None]:
+    async def entries(self, **keys: Unpack[Range]) -> AsyncGenerator[ListedEntry[T], None]:
         """Like `keys`, with each key's entry."""
-        async with aclosing(self._driver.stream(self._listing(prefix, after, limit, values="true"))) as lines:
+        async with aclosing(self._driver.stream(self._listing(keys, values="true"))) as lines:
             async for line in lines:
                 if listed := await self._driver.run(self._listed(line)):
                     yield listed
@@ -158,6 +195,10 @@ class AsyncSortedSet(SortedSetSteps, _Typed):
     """Strings that are ordered by their scores."""
 
     by_score = _awaitable(SortedSetSteps._by_score)
+    count = _awaitable(SortedSetSteps._count)
+    rank = _awaitable(SortedSetSteps._rank)
+    score = _awaitable(SortedSetSteps._score)
+    add = _awaitable(SortedSetSteps._add)
     page = _awaitable(SortedSetSteps._page)
     set = _awaitable(SortedSetSteps._set)
     remove = _awaitable(SortedSetSteps._remove)
@@ -170,7 +211,22 @@ class AsyncLock(LockHandle[_Driver]):
 
     async def acquire(self) -> Self:
         """Takes the lock, or raises `LockHeldError`."""
-        await self._driver.run(self._acquire())
+        # A cancelled request may still take the lock. So it runs to its end, on a copy, and is then undone.
+        attempt = copy(self)
+        acquisition = self._driver.spawn(self._driver.run(attempt._acquire()))
+
+        async def undo() -> None:
+            with suppress(StatorError):
+                await acquisition
+                await self._driver.run(attempt._release())
+
+        try:
+            await asyncio.shield(acquisition)
+        except asyncio.CancelledError:
+            attempt._wait = 0
+            self._driver.spawn(undo())
+            raise
+        self._token, self._held_until = attempt._token, attempt._held_until
 
         async def renew() -> None:
             await asyncio.sleep(self._ttl / 3)
@@ -184,7 +240,8 @@ class AsyncLock(LockHandle[_Driver]):
         """Frees the lock, or raises `LockLostError`."""
         if self._renewal:
             self._renewal.cancel()
-        await self._driver.run(self._release())
+        self._held_until = 0.0
+        await asyncio.shield(self._driver.spawn(self._driver.run(copy(self)._release())))
 
     async def __aenter__(self) -> Self:
         return await self.acquire()
@@ -213,7 +270,12 @@ class AsyncClient(BaseClient[_Driver, AsyncCounter, AsyncSet, AsyncMap, AsyncSor
         return AsyncBucket(self._driver.route, name, codec, merge, quorums)._bind(self._driver)
 
     async def close(self) -> None:
-        await self._driver.http.aclose()
+        self._driver.check_fork()
+        try:
+            while self._driver.tasks:
+                await asyncio.wait(self._driver.tasks)
+        finally:
+            await self._driver.http.aclose()
 
     async def __aenter__(self) -> Self:
         return self

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import Any, Generic, Self, TypeVar, Unpack
 
+from ._duration import Duration, seconds, ttl_of
 from ._lock import LockSteps
 from ._settings import Options
 from ._transport import BaseDriver
@@ -59,6 +60,6 @@ class BaseClient(Generic[D, C, S, M, Z, L]):
     def sorted_set(self, bucket: str, key: str) -> Z:
         return self._sorted_set_class(self._driver.route, self._driver.writers, bucket, key)._bind(self._driver)
 
-    def lock(self, bucket: str, key: str, *, ttl: int = 30, wait: float = 0) -> L:
+    def lock(self, bucket: str, key: str, *, ttl: Duration = 30, wait: Duration = 0) -> L:
         """A lock that outlives a dead holder by up to `ttl` seconds. Acquiring it waits up to `wait` seconds."""
-        return self._lock_class(self._driver.route, bucket, key, ttl, wait)._bind(self._driver)
+        return self._lock_class(self._driver.route, bucket, key, ttl_of(ttl), seconds(wait))._bind(self._driver)

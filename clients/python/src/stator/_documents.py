@@ -2,14 +2,19 @@
 
 import json
 from base64 import b64decode, b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from collections.abc import Set as AbstractSet
+from decimal import Decimal
 from typing import Any, Literal, TypeAlias
 
+from . import _json
 from ._stream import Line
 
 Field: TypeAlias = "str | int | float | bool | list[str] | dict[str, Field]"
+NewField: TypeAlias = "Field | AbstractSet[str] | Mapping[str, NewField]"
 Kind: TypeAlias = Literal["set", "map", "sorted set"]
 
+MAX_DECIMALS = 18
 ESCAPE = "base64:"
 RESERVED = ("$min", "$max", "$distinct", "$sketch", "$scores")
 BRACKETS: dict[Kind, tuple[bytes, bytes]] = {
@@ -20,6 +25,8 @@ BRACKETS: dict[Kind, tuple[bytes, bytes]] = {
 
 
 def escape(text: str) -> str:
+    if not isinstance(text, str):
+        raise TypeError(f"{text!r} can't be a member or the name of a field: convert it to a string")
     is_plain = not text.startswith(ESCAPE) and text not in RESERVED and text.encode(errors="replace").decode() == text
     return text if is_plain else ESCAPE + b64encode(text.encode(errors="surrogateescape")).decode()
 
@@ -36,13 +43,41 @@ def convert(value: Any, text: Callable[[str], str]) -> Any:
     return text(value) if isinstance(value, str) else value
 
 
+def encode_number(number: float) -> float:
+    """For a counter, which would drop further decimals."""
+    exponent = Decimal(number.text if isinstance(number, _json.Precise) else str(number)).as_tuple().exponent
+    if not isinstance(exponent, int) or exponent < -MAX_DECIMALS:
+        raise ValueError(
+            f"{number} is not a number with at most {MAX_DECIMALS} decimals: round it, or store it as text"
+        )
+    return number
+
+
+def encode_field(value: object) -> object:
+    """Refuses any value that would be read back as another."""
+    if isinstance(value, str):
+        return escape(value)
+    if isinstance(value, int | float):
+        return value if isinstance(value, int) else encode_number(value)
+    if not isinstance(value, Mapping | AbstractSet | list):
+        raise TypeError(f"a field can't hold {value!r}: convert it to a string, a number, a set or a dict")
+    if not value:
+        raise ValueError("an empty set or map doesn't exist: remove the field instead")
+    if isinstance(value, Mapping):
+        return {escape(name): encode_field(field) for name, field in value.items()}
+    members = [escape(member) for member in value]
+    if isinstance(value, list) and value != sorted(set(value), key=lambda name: name.encode(errors="surrogateescape")):
+        raise ValueError("a list in a map is a set, without order or duplicates: pass a set, or store it as JSON text")
+    return members
+
+
 def kind_of(document: bytes) -> Kind | None:
     return next((kind for kind, (start, _) in BRACKETS.items() if document.startswith(start)), None)
 
 
 def members_of(document: bytes) -> Any:
     """The names in a set, the fields of a map, or the scores of a sorted set by name."""
-    value = json.loads(document)
+    value = _json.loads(document)
     if kind_of(document) == "sorted set":
         # Infinite scores are text.
         return {unescape(name): float(score) for name, score in value["$scores"].items()}

@@ -8,12 +8,14 @@ from typing import Generic, TypeAlias, TypeVar
 
 from ._documents import Assembly, Field, Kind, members_of, unescape
 from ._route import Request, Route, target
-from ._stream import MAX_SILENCE, Line, Stream, key_of
+from ._stream import Line, Stream, key_of
 from ._values import Codec, Entry, Merge, siblings
 
 T = TypeVar("T")
 
 MIN_HEALTHY = 1.0
+MAX_SILENCE = 15.0
+"""Nodes send a feed's position at least every 10 s."""
 
 
 @dataclass(frozen=True)

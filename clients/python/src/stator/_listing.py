@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from typing import Generic, TypeVar
+from typing import Generic, TypedDict, TypeVar
 
-from ._route import Request, Route, Steps, failure, target
+from ._route import NoResponse, Request, Route, Steps, failure, target
 from ._stream import ENDED, Line, Stream
 from ._values import Entry
 from .errors import IndeterminateError, StatorError
@@ -13,6 +13,20 @@ T = TypeVar("T")
 
 END_MARK = "stator-end-mark"
 """Asks for a last line, since a proxy may turn a cut connection into a proper end."""
+
+
+class Range(TypedDict, total=False):
+    """The keys of a listing. By default, all of them in the order of their bytes."""
+
+    prefix: str
+    start: str | None
+    """The lowest key, in either direction."""
+    end: str | None
+    """The lowest key that is too high, in either direction."""
+    descending: bool
+    after: str | None
+    """The cursor of the last key that was seen."""
+    limit: int | None
 
 
 @dataclass(frozen=True)
@@ -33,7 +47,8 @@ class ListedEntry(ListedKey, Generic[T]):
 
 class Listing(Stream[Line]):
     def __init__(self, route: Route, bucket: str, query: Mapping[str, object], limit: int | None) -> None:
-        super().__init__(route)
+        # Like any read, it leaves a frozen node early, and allows more time after each timeout.
+        super().__init__(route, route.timeout / 4)
         self.has_ended = limit == 0
         self._bucket = bucket
         self._query = dict(query)
@@ -41,6 +56,8 @@ class Listing(Stream[Line]):
         self._expects_end_mark = False
 
     def _begin_attempt(self) -> Request:
+        if len(self._route.nodes) == 1:
+            self._max_silence = self._route.timeout
         return Request("GET", target("kv", self._bucket, self._query | {"limit": self._left}), {END_MARK: "true"})
 
     def begin(self, status: int, headers: Mapping[str, str]) -> None:
@@ -60,6 +77,8 @@ class Listing(Stream[Line]):
     def recover(self) -> Steps[None]:
         # An older node promises no end mark: its listing is complete if its response is.
         self.has_ended |= self._result is ENDED and not self._partial and not self._expects_end_mark
+        if isinstance(self._result, NoResponse) and self._result.timed_out:
+            self._max_silence = min(self._route.timeout, self._max_silence * 2)
         return super().recover()
 
 
@@ -69,7 +88,7 @@ class Deletion(Stream[int]):
     def __init__(self, route: Route, bucket: str, prefix: str, quorums: Mapping[str, object]) -> None:
         if not prefix:
             raise ValueError("the prefix must not be empty: to delete all keys, drop the bucket")
-        super().__init__(route)
+        super().__init__(route, route.timeout)
         self._request = Request("DELETE", target("kv", bucket, {"prefix": prefix, **quorums}))
         self._deleted: int | None = None
 

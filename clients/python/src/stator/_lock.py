@@ -37,13 +37,13 @@ class LockSteps:
         return time.monotonic() < self._held_until
 
     def _acquire(self) -> Steps[None]:
-        deadline = time.monotonic() + self._wait
+        started = time.monotonic()
         for attempt in count():
             sent = time.monotonic()
             try:
                 response = yield from self._write("PUT", conditions(0) | {"stator-ttl": str(self._ttl)})
             except ConditionFailedError as error:
-                if time.monotonic() >= deadline:
+                if time.monotonic() - started >= self._wait:
                     message = f"somebody else holds {self._bucket}/{self._key}: try later, or wait longer"
                     raise LockHeldError(message, error.status, error.code) from None
                 yield Sleep(pause(attempt))

@@ -4,17 +4,22 @@ import json
 import secrets
 import time
 import uuid
-from collections.abc import Callable
+from base64 import b64encode
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from itertools import count
-from typing import Generic, Literal, TypedDict, TypeVar
+from typing import Any, Generic, Literal, TypedDict, TypeVar, Unpack
+from urllib.parse import quote
 
+from . import _batch
 from ._documents import Assembly, kind_of
-from ._listing import ListedEntry, Listing
+from ._duration import Duration, ttl_of
+from ._listing import ListedEntry, Listing, Range
 from ._route import Request, Response, Route, Sleep, Steps, pause, target
+from ._settings import check_names
 from ._stream import Line, key_of
 from ._values import Codec, Entry, Merge, siblings
-from .errors import ConditionFailedError, RefusedError
+from .errors import BatchError, ConditionFailedError, RefusedError, StatorError
 
 T = TypeVar("T")
 
@@ -27,6 +32,23 @@ class Quorums(TypedDict, total=False):
     r: int
     w: int
     quorum: Literal["strict", "sloppy"]
+
+
+class Properties(Quorums, total=False):
+    """The properties of a bucket. None removes a time to live or a limit."""
+
+    conflicts: Literal["siblings", "lww"]
+    n: int
+    dw: int
+    pr: int
+    pw: int
+    node_confirms: int
+    region_confirms: int | Literal["quorum", "all"]
+    ttl: Duration | None
+    max_siblings: int
+    requests_per_second: int | None
+    max_object_bytes: int | None
+    max_bytes: int | None
 
 
 def is_strong(bucket: str) -> bool:
@@ -55,6 +77,12 @@ def _version(etag: str) -> int:
     return int(tag) if tag.isdigit() else 0
 
 
+def _key_list(keys: Iterable[str]) -> list[str]:
+    if isinstance(keys, str):
+        raise TypeError("pass a list of keys: a string would count as one key for each character")
+    return list(keys)
+
+
 class BucketSteps(Generic[T]):
     def __init__(self, route: Route, name: str, codec: Codec[T], merge: Merge[T] | None, quorums: Quorums) -> None:
         self.name = name
@@ -79,7 +107,7 @@ class BucketSteps(Generic[T]):
         value: T,
         *,
         context: str | None = None,
-        ttl: int | None = None,
+        ttl: Duration | None = None,
         if_version: int | None = None,
         fence: int | None = None,
     ) -> Steps[int]:
@@ -87,7 +115,7 @@ class BucketSteps(Generic[T]):
 
         Returns the new version of a strong key, and otherwise 0. `if_version=0` requires a missing key.
         """
-        headers = conditions(if_version, fence) | ({} if ttl is None else {"stator-ttl": str(ttl)})
+        headers = conditions(if_version, fence) | ({} if ttl is None else {"stator-ttl": str(ttl_of(ttl))})
         return (yield from self._store(key, value, context, headers))
 
     def _delete(
@@ -102,12 +130,13 @@ class BucketSteps(Generic[T]):
         fn: Callable[[T | None], T],
         merge: Merge[T] | None = None,
         *,
-        ttl: int | None = None,
+        ttl: Duration | None = None,
         fence: int | None = None,
     ) -> Steps[T]:
         """Reads, merges siblings, applies `fn`, and stores and returns its result. Keeps the expiry unless given `ttl`.
 
-        In a strong bucket this is atomic, and `fn` runs again if another write came first.
+        In a strong bucket this is atomic, and `fn` runs again if another write came first. A client's updates of
+        one key take turns.
         """
         deadline = time.monotonic() + self._route.timeout
         attempts = count()
@@ -116,7 +145,7 @@ class BucketSteps(Generic[T]):
             value = fn(replace(entry, _merge=merge or self._merge).value)
             headers = conditions(None, fence)
             if ttl is not None:
-                headers["stator-ttl"] = str(ttl)
+                headers["stator-ttl"] = str(ttl_of(ttl))
             elif entry.raw:
                 headers["stator-expires"] = entry.expires or "never"
             try:
@@ -128,25 +157,61 @@ class BucketSteps(Generic[T]):
                     raise
             yield Sleep(pause(next(attempts)))
 
+    def _get_many(self, keys: Iterable[str]) -> Steps[dict[str, Entry[T]]]:
+        """Reads keys in batches. The result has an entry for each, also if it is missing."""
+        operations = {key: self._operation("get", key) for key in _key_list(keys)}
+        entries = {}
+        for key, result in (yield from _batch.execute(self._route, self._quorums, operations)).items():
+            if isinstance(result, StatorError):
+                raise result
+            values = [result["object"]] if "object" in result else result.get("siblings", [])
+            entries[key] = self._entry(key, values, result)
+        return entries
+
+    def _put_many(
+        self, values: Mapping[str, T], *, contexts: Mapping[str, str] | None = None, ttl: Duration | None = None
+    ) -> Steps[None]:
+        """Like `put` for each key, in batches. It isn't atomic: a `BatchError` names the keys that have failed."""
+        members = {"content_type": self._codec.content_type} | ({} if ttl is None else {"ttl": ttl_of(ttl)})
+        bodies = {key: self._codec.encode(value) for key, value in values.items()}
+        yield from self._write_many("put", bodies, contexts, members)
+
+    def _delete_many(self, keys: Iterable[str], *, contexts: Mapping[str, str] | None = None) -> Steps[None]:
+        """Like `delete` for each key, in batches. It isn't atomic: a `BatchError` names the keys that have failed."""
+        yield from self._write_many("delete", dict.fromkeys(_key_list(keys), b""), contexts, {})
+
+    def _configure(self, **properties: Unpack[Properties]) -> Steps[dict[str, Any]]:
+        """Creates the bucket or changes these properties, and returns all of them."""
+        ttl = properties.get("ttl")
+        body = json.dumps({**properties, **({} if ttl is None else {"ttl": ttl_of(ttl)})}).encode()
+        request = Request("PUT", target("buckets", self.name, {}), {"content-type": "application/json"}, body)
+        return dict(json.loads((yield from self._route.send(request)).body))
+
+    def _properties(self) -> Steps[dict[str, Any]]:
+        """The bucket's properties; the defaults if it doesn't exist yet."""
+        return dict(json.loads((yield from self._route.send(Request("GET", target("buckets", self.name, {})))).body))
+
     def _drop(self) -> Steps[None]:
         """Deletes the bucket with all its objects and its properties, for good. Its name can be used again."""
         # A second drop would remove what was written since the first.
         path = target("buckets", self.name, {"confirm": self.name})
         yield from self._route.send(Request("DELETE", path, repeatable=False))
 
-    def _listing(self, prefix: str, after: str | None, limit: int | None, **query: object) -> Listing:
-        quorums = {**self._quorums, "w": None}
-        return Listing(self._route, self.name, {"prefix": prefix, "after": after or None, **quorums, **query}, limit)
+    def _listing(self, keys: Range, **query: object) -> Listing:
+        check_names(keys, Range)
+        query |= {**self._quorums, "w": None, "order": "desc" if keys.get("descending") else None}
+        query |= {"prefix": keys.get("prefix", ""), "start": keys.get("start"), "end": keys.get("end")}
+        return Listing(self._route, self.name, query | {"after": keys.get("after") or None}, keys.get("limit"))
+
+    def _entry(self, key: str, values: Iterable[Line], line: Line) -> Entry[T]:
+        entry = siblings(key, values, line.get("context") or "", self._codec, self._merge)
+        return replace(entry, version=_version(line.get("etag", ""))) if entry.raw and is_strong(self.name) else entry
 
     def _listed(self, line: Line) -> Steps[ListedEntry[T] | None]:
         """None if the key has lost its value since it was listed."""
         key = key_of(line)
         values = (yield from self._get_in_pages(key, line)) if "paged" in line else line["values"]
-        if values is None:
-            entry = yield from self._get(key)
-        else:
-            entry = siblings(key, values, line.get("context") or "", self._codec, self._merge)
-            entry = replace(entry, version=_version(line.get("etag", "")))
+        entry = (yield from self._get(key)) if values is None else self._entry(key, values, line)
         return ListedEntry(key, line["cursor"], entry) if entry.raw else None
 
     def _get_in_pages(self, key: str, line: Line) -> Steps[list[Line] | None]:
@@ -175,6 +240,44 @@ class BucketSteps(Generic[T]):
         headers = headers | {"content-type": self._codec.content_type}
         response = yield from self._write("PUT", key, context, headers, self._codec.encode(value))
         return version_of(response) if is_strong(self.name) else 0
+
+    def _operation(self, name: str, key: str) -> dict[str, object]:
+        self._target(key)  # Refuses the same names as a single request.
+        return {"op": name, "bucket": quote(self.name, safe=""), "key": quote(key, safe="", errors="surrogateescape")}
+
+    def _write_many(
+        self, name: str, bodies: dict[str, bytes], contexts: Mapping[str, str] | None, members: Mapping[str, object]
+    ) -> Steps[None]:
+        operations = {key: self._operation(name, key) | {**members} for key in bodies}
+        if is_strong(self.name):
+            results = yield from self._write_singly(name.upper(), bodies, contexts or {}, members)
+        else:
+            if contexts is None:
+                contexts = {key: entry.context for key, entry in (yield from self._get_many(bodies)).items()}
+            for key, operation in operations.items():
+                operation |= {"value": b64encode(bodies[key]).decode()} if name == "put" else {}
+                operation |= {"context": contexts[key]} if contexts.get(key) else {}
+            results = yield from _batch.execute(self._route, self._quorums, operations)
+        if errors := {key: result for key, result in results.items() if isinstance(result, StatorError)}:
+            key, error = next(iter(errors.items()))
+            raise BatchError(f"{len(errors)} of {len(bodies)} writes have failed, such as {key!r}: {error}", errors)
+
+    def _write_singly(
+        self, method: str, bodies: dict[str, bytes], contexts: Mapping[str, str], members: Mapping[str, object]
+    ) -> Steps[dict[str, _batch.Result]]:
+        """For strong keys: in a batch, their writes would have no idempotency key."""
+        names = {"content_type": "content-type", "ttl": "stator-ttl"}
+        headers = {names[name]: str(value) for name, value in members.items()}
+        results: dict[str, _batch.Result] = dict.fromkeys(bodies, _batch.not_sent())
+        for key, body in bodies.items():
+            try:
+                yield from self._write(method, key, contexts.get(key), headers, body)
+                results[key] = {}
+            except StatorError as error:
+                results[key] = error
+                if _batch.is_transient(error):
+                    break
+        return results
 
     def _write(
         self, method: str, key: str, context: str | None, headers: dict[str, str], body: bytes

@@ -4,14 +4,14 @@ An operation is a generator: it yields `Send` and `Sleep`, and the sync or async
 """
 
 import json
-import random
-import threading
 import time
+from collections import Counter
 from collections.abc import Generator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeAlias, TypeVar
 from urllib.parse import quote, urlencode
 
+from ._nodes import RANDOM, Nodes
 from .errors import (
     AccessError,
     ConditionFailedError,
@@ -26,7 +26,10 @@ DEFAULT_TIMEOUT = 10.0
 DISCOVERY_INTERVAL = 30.0
 MIN_PAUSE = 0.02
 MAX_PAUSE = 0.5
+MAX_PROBE_TIMEOUT = 0.5
 MAX_QUERY = 64_000
+MIN_UPLOAD_RATE = 64 << 10
+"""Bytes a second. An attempt gets more time for its body."""
 
 
 @dataclass(frozen=True)
@@ -73,13 +76,20 @@ T = TypeVar("T")
 Steps: TypeAlias = Generator[Send | Sleep, Response | NoResponse | None, T]
 
 
+MEMBERS = Request("GET", "/v1/members")
+
+
+def encode_query(query: Mapping[str, object]) -> str:
+    given = {name: value for name, value in query.items() if value is not None}
+    return urlencode(given, quote_via=quote, errors="surrogateescape")
+
+
 def target(resource: str, bucket: str, query: Mapping[str, object]) -> str:
     if bucket in ("", ".", ".."):
         raise ValueError(f"{bucket!r} can't be the name of a bucket in a URL: choose another")
     if "key" in query and query["key"] in ("", None):
         raise ValueError("a key must not be empty")
-    given = {name: value for name, value in query.items() if value is not None}
-    parameters = urlencode(given, quote_via=quote, errors="surrogateescape")
+    parameters = encode_query(query)
     if len(parameters) > MAX_QUERY:
         raise ValueError(f"the key is too long for a URL: use at most {MAX_QUERY} characters after percent-encoding")
     return f"/v1/{resource}/{quote(bucket, safe='')}?{parameters}"
@@ -87,7 +97,7 @@ def target(resource: str, bucket: str, query: Mapping[str, object]) -> str:
 
 def pause(attempt: int) -> float:
     """Exponential backoff with jitter."""
-    return min(MAX_PAUSE, MIN_PAUSE * 2.0 ** min(attempt, 10)) * random.uniform(0.5, 1)
+    return min(MAX_PAUSE, MIN_PAUSE * 2.0 ** min(attempt, 10)) * RANDOM.uniform(0.5, 1)
 
 
 def failure(node: str, result: Response | NoResponse, *, is_write: bool = False) -> StatorError:
@@ -114,82 +124,74 @@ def failure(node: str, result: Response | NoResponse, *, is_write: bool = False)
     return {401: AccessError, 403: AccessError, 410: PositionExpiredError}.get(status, RefusedError)(*details)
 
 
-def _is_answer(request: Request, response: Response) -> bool:
+def is_answer(request: Request, response: Response) -> bool:
     # A proxy's 404 doesn't mean that the key is missing.
     from_node = "stator-request-id" in response.headers
     return from_node and (response.status // 100 == 2 or (response.status in (300, 404) and not request.is_write))
 
 
 class Route:
-    """The known nodes. Requests go to the same one until it fails."""
+    """Finds the nodes of a cluster, and sends requests to them."""
 
     def __init__(self, seeds: list[str], timeout: float, *, discover: bool, region_confirms: int | str | None) -> None:
         if not timeout > 0:
             raise ValueError("timeout must be a positive number of seconds")
         self.timeout = timeout
         self.scheme = seeds[0].partition(":")[0]
-        self._seeds = seeds
-        self._region_confirms = region_confirms
-        self._nodes = random.sample(seeds, len(seeds))
+        self.region_confirms = region_confirms
+        self.nodes = Nodes(seeds, are_members=not discover)
+        self._cluster: object = None
         self._next_discovery = 0.0 if discover else float("inf")
-        self._mutex = threading.Lock()
-
-    @property
-    def node(self) -> str:
-        return self._nodes[0]
-
-    def leave(self, node: str) -> None:
-        with self._mutex:
-            if self._nodes[0] == node:
-                self._nodes = [*self._nodes[1:], node]
 
     def discover(self, timeout: float) -> Steps[None]:
         """Refreshes the list of members if that is due."""
-        if time.monotonic() < self._next_discovery:
+        if (now := time.monotonic()) < self._next_discovery:
             return
-        self._next_discovery = time.monotonic() + DISCOVERY_INTERVAL
-        node = self.node
-        result = yield Send(node, Request("GET", "/v1/members"), timeout)
+        self._next_discovery = now + DISCOVERY_INTERVAL
+        node = self.nodes.order()[0]
+        result = yield Send(node, MEMBERS, timeout)
         if not isinstance(result, Response) or result.status >= 500:
             self._next_discovery = 0.0
-            self.leave(node)
+            self.nodes.failed(node, time.monotonic())
             return
         try:
-            members = json.loads(result.body)["members"]
-            found = {f"{self.scheme}://{m['http']}" for m in members if m["state"] not in ("joining", "removed")}
+            document = json.loads(result.body)
+            serving = [member for member in document["members"] if member["state"] not in ("joining", "removed")]
+            self.nodes.set_members([f"{self.scheme}://{member['http']}" for member in serving], now)
+            self._cluster = document.get("cluster")
         except (ValueError, KeyError, TypeError):
             return  # The request that follows reports the cause.
-        with self._mutex:
-            kept = [known for known in self._nodes if known in found or known in self._seeds]
-            new = list(found.difference(kept))
-            self._nodes = kept + random.sample(new, len(new))
+
+    def probe_due_node(self, timeout: float) -> Steps[None]:
+        """Lets a new or failed node get requests again if it responds."""
+        if not (node := self.nodes.claim_probe(time.monotonic())):
+            return
+        result = yield Send(node, MEMBERS, min(timeout, MAX_PROBE_TIMEOUT))
+        if not isinstance(result, Response) or result.status >= 500:
+            return
+        try:
+            cluster = json.loads(result.body).get("cluster")
+        except (ValueError, AttributeError):
+            cluster = None
+        # Through a tunnel, a member's address such as 127.0.0.1:7411 may lead to another cluster.
+        if self._cluster and cluster and cluster != self._cluster:
+            self.nodes.forget(node)
+        elif "stator-request-id" in result.headers:
+            self.nodes.passed_probe(node)
 
     def send(self, request: Request, timeout: float | None = None) -> Steps[Response]:
         """Tries the nodes in turn until one decides, a retry is unsafe, or the time is over."""
         is_ordinary = request.target.startswith("/v1/kv/") and not request.target.startswith("/v1/kv/strong.")
-        if self._region_confirms is not None and request.is_write and is_ordinary:
-            request = replace(request, target=f"{request.target}&region_confirms={quote(str(self._region_confirms))}")
-        timeout = timeout or self.timeout
-        deadline = time.monotonic() + timeout
-        # A frozen node keeps its connections open, so one attempt gets only a share of the time.
-        share = timeout / 4
-        # An attempt with less time would only turn a clear refusal into doubt.
-        shortest = timeout / 10
+        if self.region_confirms is not None and request.is_write and is_ordinary:
+            request = replace(request, target=f"{request.target}&region_confirms={quote(str(self.region_confirms))}")
+        attempts = Attempts(self, timeout)
         doubt: StatorError | None = None
-        silent: set[str] = set()
-        attempt = 0
         while True:
-            # A silent node misses its next turn: each other node may need a failed attempt to notice it too.
-            while (skipped := self.node) in silent:
-                silent.remove(skipped)
-                self.leave(skipped)
-            yield from self.discover(timeout / 4)
-            node, left = self.node, max(deadline - time.monotonic(), shortest)
-            result = yield Send(node, request, min(share, left) if len(self._nodes) > 1 else left)
-            assert result is not None
-            if isinstance(result, Response) and _is_answer(request, result):
+            result = yield from attempts.send(request)
+            if isinstance(result, Response) and is_answer(request, result):
+                attempts.report(has_failed=False)
                 return result
-            error = failure(node, result, is_write=request.is_write)
+            error = failure(attempts.node, result, is_write=request.is_write)
             if isinstance(error, ConditionFailedError):
                 # The idempotency key would have revealed an earlier success.
                 raise error
@@ -197,13 +199,75 @@ class Route:
                 doubt = error
             elif not isinstance(error, UnavailableError):
                 raise doubt or error
-            self.leave(node)
-            if isinstance(result, NoResponse) and result.timed_out:
-                silent.add(node)
-                share *= 1.5
-            wait = pause(attempt // len(self._nodes))
-            if (doubt and not request.repeatable) or time.monotonic() + wait + shortest >= deadline:
+            attempts.report(has_failed=True)
+            if (doubt and not request.repeatable) or not (yield from attempts.back_off()):
                 # A later refusal says nothing about the attempt in doubt.
                 raise doubt or error
-            yield Sleep(wait)
-            attempt += 1
+
+
+class Attempts:
+    """Shares the timeout of one operation among the nodes."""
+
+    node: str
+    """That of the last attempt."""
+
+    def __init__(self, route: Route, timeout: float | None = None) -> None:
+        self._route = route
+        self._timeout = timeout or route.timeout
+        self._deadline = time.monotonic() + self._timeout
+        # A frozen node keeps its connections open, so one attempt gets only a share of the time.
+        self._share = self._timeout / 4
+        # An attempt with less time would only turn a clear refusal into doubt.
+        self._shortest = self._timeout / 10
+        self._turns: Counter[str] = Counter()
+        self._count = 0
+        self._had_response = False
+
+    def send(self, request: Request) -> Steps[Response | NoResponse]:
+        route = self._route
+        yield from route.discover(self._timeout / 4)
+        if not self._count:
+            yield from route.probe_due_node(self._timeout / 4)
+        self.node = min(route.nodes.order(), key=self._turns.__getitem__)
+        result = yield from self._exchange(request)
+        self._count += 1
+        self._turns[self.node] += 1
+        self._had_response = isinstance(result, Response)
+        if isinstance(result, NoResponse) and result.timed_out:
+            # A silent node misses its next turn: each other node may need a failed attempt to notice it too.
+            self._turns[self.node] += 1
+            self._share *= 1.5
+        return result
+
+    def _exchange(self, request: Request) -> Steps[Response | NoResponse]:
+        share = self._share if len(self._route.nodes) > 1 else float("inf")
+        upload = len(request.body) / MIN_UPLOAD_RATE
+        # A slow upload looks like a frozen node, and may take all the time. So rule that out first.
+        if upload > share and isinstance(probe := (yield Send(self.node, MEMBERS, self._limit(share))), NoResponse):
+            return replace(probe, maybe_sent=False)
+        result = yield Send(self.node, request, self._limit(share + upload))
+        assert result is not None
+        return result
+
+    def _limit(self, timeout: float) -> float:
+        return min(timeout, max(self._deadline - time.monotonic(), self._shortest))
+
+    def report(self, *, has_failed: bool) -> None:
+        if has_failed:
+            self._route.nodes.failed(self.node, time.monotonic())
+        else:
+            self._route.nodes.succeeded(self.node)
+
+    def back_off(self) -> Steps[bool]:
+        """Waits for the next attempt, or returns False if no time is left for one."""
+        nodes, now = self._route.nodes, time.monotonic()
+        max_wait = self._deadline - self._shortest - now
+        if (wait := pause((self._count - 1) // len(nodes))) >= max_wait:
+            return False
+        # Moving on from a dead node adds no load to the cluster, so it is free.
+        if self._had_response or self._count >= len(nodes):
+            if (budget_wait := nodes.reserve_retry(now, max_wait)) is None:
+                return False
+            wait = max(wait, budget_wait)
+        yield Sleep(wait)
+        return True

@@ -3,7 +3,7 @@
 import os
 import ssl
 from base64 import b64encode
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -11,6 +11,7 @@ from typing import Literal, TypedDict
 from urllib.parse import urlsplit
 
 from . import _credential_file
+from ._duration import Duration
 
 DEFAULT_ENDPOINT = "http://127.0.0.1:7411"
 
@@ -24,9 +25,14 @@ class Options(TypedDict, total=False):
     cacert: str
     cert: str
     cert_key: str
-    timeout: float
+    timeout: Duration
     discover: bool
     region_confirms: int | Literal["quorum", "all"]
+
+
+def check_names(given: Iterable[str], known: type) -> None:
+    if unknown := set(given) - known.__annotations__.keys():
+        raise TypeError(f"unknown options: {', '.join(sorted(unknown))}")
 
 
 def endpoints(given: str | Sequence[str] | None) -> list[str]:

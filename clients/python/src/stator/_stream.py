@@ -8,13 +8,11 @@ from typing import Any, Generic, TypeAlias, TypeVar
 from urllib.parse import unquote
 
 from ._route import NoResponse, Request, Response, Route, Send, Sleep, Steps, failure, pause
-from .errors import StatorError, UnavailableError
+from .errors import IndeterminateError, StatorError, UnavailableError
 
 T = TypeVar("T")
 Line: TypeAlias = Mapping[str, Any]
 
-MAX_SILENCE = 15.0
-"""Nodes send a feed's position at least every 10 s."""
 ENDED = NoResponse("the response has ended early")
 
 
@@ -26,11 +24,11 @@ def key_of(line: Line) -> str:
 class Stream(Generic[T]):
     """The driver connects, reports what happens and recovers, until the stream `has_ended`."""
 
-    def __init__(self, route: Route, max_silence: float | None = None) -> None:
+    def __init__(self, route: Route, max_silence: float) -> None:
         self.has_ended = False
         self._route = route
-        self._max_silence = max_silence or max(MAX_SILENCE, route.timeout)
-        self._node = route.node
+        self._max_silence = max_silence
+        self._node = ""
         self._partial = bytearray()
         self._result: Response | NoResponse = ENDED
         self._failures = 0
@@ -49,7 +47,9 @@ class Stream(Generic[T]):
     def connect(self) -> Steps[Send]:
         """The request to stream next."""
         yield from self.discover()
-        self._node = self._route.node
+        if not self._failures:
+            yield from self._route.probe_due_node(self._route.timeout / 4)
+        self._node = min(self._route.nodes.order(), key=lambda node: node == self._node)
         self._partial.clear()
         self._result = ENDED
         return Send(self._node, self._begin_attempt(), self._max_silence)
@@ -58,7 +58,9 @@ class Stream(Generic[T]):
         return self._route.discover(self._route.timeout / 4)
 
     def begin(self, status: int, headers: Mapping[str, str]) -> None:
-        if status != 200:
+        if status == 200:
+            self._route.nodes.succeeded(self._node)
+        else:
             self._result = Response(status, {}, b"")
 
     def fail(self, result: NoResponse) -> None:
@@ -87,11 +89,14 @@ class Stream(Generic[T]):
         """Moves on to the next node, or raises if that won't help or nothing has helped for the client's timeout."""
         if self.has_ended:
             return
+        now, error = time.monotonic(), self._error()
         if not self._failures:
-            self._deadline = time.monotonic() + self._route.timeout
-        error = self._error()
-        self._route.leave(self._node)
-        if not isinstance(error, UnavailableError) or time.monotonic() >= self._deadline:
+            self._deadline = now + self._route.timeout
+        if isinstance(error, UnavailableError | IndeterminateError):
+            self._route.nodes.failed(self._node, now)
+        if not isinstance(error, UnavailableError) or now >= self._deadline:
+            raise error
+        if (wait := self._route.nodes.reserve_retry(now, self._deadline - now)) is None:
             raise error
         self._failures += 1
-        yield Sleep(pause(self._failures))
+        yield Sleep(max(wait, pause(self._failures)))

@@ -1,10 +1,9 @@
 """The blocking client. It only does I/O; the decisions are in the `Steps` classes."""
 
-import os
 import threading
 import time
-from collections.abc import Callable, Generator
-from contextlib import closing, nullcontext
+from collections.abc import Callable, Generator, Hashable, Iterator
+from contextlib import closing, contextmanager, nullcontext
 from functools import wraps
 from typing import Any, Concatenate, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 
@@ -12,9 +11,10 @@ import httpx
 
 from ._client import BaseClient, Handle, LockHandle, TypedHandle
 from ._feed import Event, Feed, MemberEvent
-from ._listing import Deletion, ListedEntry, ListedKey
+from ._listing import Deletion, ListedEntry, ListedKey, Range
 from ._lock import prefer_body_error
 from ._objects import BucketSteps, Quorums
+from ._queues import Queues, update_key
 from ._route import Sleep, Steps
 from ._stream import Stream, key_of
 from ._transport import BaseDriver, Operation, arguments, on_failure
@@ -29,17 +29,24 @@ T = TypeVar("T")
 class _Driver(BaseDriver):
     def _open(self) -> None:
         self.increments = threading.Semaphore(MAX_INCREMENTS_IN_FLIGHT)
-        self._http = httpx.Client(**self.httpx_options)
-        self._pid = os.getpid()
+        self.http = httpx.Client(**self.httpx_options)
+        self._updates = Queues(threading.RLock)
 
-    @property
-    def http(self) -> httpx.Client:
-        # A forked process must not share its parent's connections.
-        if self._pid != os.getpid():
-            self._http, self._pid = httpx.Client(**self.httpx_options), os.getpid()
-        return self._http
+    @contextmanager
+    def turn(self, key: Hashable) -> Iterator[None]:
+        with self._updates.join(key) as queue:
+            has_turn, completed = False, None
+            while not has_turn and completed != queue.completed:
+                completed = queue.completed
+                has_turn = queue.lock.acquire(timeout=min(self.route.timeout, threading.TIMEOUT_MAX))
+            try:
+                yield
+            finally:
+                if has_turn:
+                    queue.lock.release()
 
     def run(self, steps: Steps[T]) -> T:
+        self.check_fork()
         operation = Operation(steps)
         for step in operation:
             if isinstance(step, Sleep):
@@ -60,12 +67,16 @@ class _Driver(BaseDriver):
             self.run(stream.recover())
 
 
-def _blocking(steps: Callable[Concatenate[S, P], Steps[T]], *, counts: bool = False) -> Callable[Concatenate[S, P], T]:
+def _blocking(
+    steps: Callable[Concatenate[S, P], Steps[T]], *, counts: bool = False, queues: bool = False
+) -> Callable[Concatenate[S, P], T]:
     @wraps(steps)
     def method(self: S, /, *args: P.args, **kwargs: P.kwargs) -> T:
         assert isinstance(self, Handle)
         driver: _Driver = self._driver
-        with driver.increments if counts else nullcontext():
+        driver.check_fork()
+        turn = driver.turn(update_key(self, args, kwargs)) if queues else nullcontext()
+        with turn, driver.increments if counts else nullcontext():
             return driver.run(steps(self, *args, **kwargs))
 
     return method
@@ -77,22 +88,23 @@ class Bucket(BucketSteps[T], Handle[_Driver]):
     get = _blocking(BucketSteps._get)
     put = _blocking(BucketSteps._put)
     delete = _blocking(BucketSteps._delete)
-    update = _blocking(BucketSteps._update)
+    update = _blocking(BucketSteps._update, queues=True)
+    get_many = _blocking(BucketSteps._get_many)
+    put_many = _blocking(BucketSteps._put_many)
+    delete_many = _blocking(BucketSteps._delete_many)
+    configure = _blocking(BucketSteps._configure)
+    properties = _blocking(BucketSteps._properties)
     drop = _blocking(BucketSteps._drop)
 
-    def keys(
-        self, *, prefix: str = "", after: str | None = None, limit: int | None = None
-    ) -> Generator[ListedKey, None, None]:
-        """Yields the keys that begin with `prefix`, in the order of their bytes, and continues if a node fails."""
-        with closing(self._driver.stream(self._listing(prefix, after, limit))) as lines:
+    def keys(self, **keys: Unpack[Range]) -> Generator[ListedKey, None, None]:
+        """Yields a range of keys in the order of their bytes, and continues if a node fails."""
+        with closing(self._driver.stream(self._listing(keys))) as lines:
             for line in lines:
                 yield ListedKey(key_of(line), line["cursor"])
 
-    def entries(
-        self, *, prefix: str = "", after: str | None = None, limit: int | None = None
-    ) -> Generator[ListedEntry[T], None, None]:
+    def entries(self, **keys: Unpack[Range]) -> Generator[ListedEntry[T], None, None]:
         """Like `keys`, with each key's entry."""
-        with closing(self._driver.stream(self._listing(prefix, after, limit, values="true"))) as lines:
+        with closing(self._driver.stream(self._listing(keys, values="true"))) as lines:
             for line in lines:
                 if listed := self._driver.run(self._listed(line)):
                     yield listed
@@ -162,6 +174,10 @@ class SortedSet(SortedSetSteps, _Typed):
     """Strings that are ordered by their scores."""
 
     by_score = _blocking(SortedSetSteps._by_score)
+    count = _blocking(SortedSetSteps._count)
+    rank = _blocking(SortedSetSteps._rank)
+    score = _blocking(SortedSetSteps._score)
+    add = _blocking(SortedSetSteps._add)
     page = _blocking(SortedSetSteps._page)
     set = _blocking(SortedSetSteps._set)
     remove = _blocking(SortedSetSteps._remove)
@@ -220,6 +236,7 @@ class Client(BaseClient[_Driver, Counter, Set, Map, SortedSet, Lock]):
         return Bucket(self._driver.route, name, codec, merge, quorums)._bind(self._driver)
 
     def close(self) -> None:
+        self._driver.check_fork()
         self._driver.http.close()
 
     def __enter__(self) -> Self:

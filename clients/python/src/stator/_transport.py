@@ -1,5 +1,6 @@
 """The use of httpx that the sync and async clients share."""
 
+import os
 import ssl
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -8,6 +9,7 @@ from typing import Any, Generic, TypeVar
 import httpx
 
 from . import _settings
+from ._duration import seconds
 from ._route import DEFAULT_TIMEOUT, NoResponse, Response, Route, Send, Sleep, Steps
 from ._types import Writers
 
@@ -15,24 +17,37 @@ T = TypeVar("T")
 
 MAX_IN_FLIGHT = 16
 """With more connections, the bookkeeping of httpx's pool costs more than concurrency gains."""
+MAX_IDLE_CONNECTIONS = 64
+MAX_IDLE_TIME = 20.0
+"""Nodes close a connection after 60 s."""
 
 
 class BaseDriver:
     def __init__(self, endpoints: str | Sequence[str] | None, options: _settings.Options) -> None:
-        if unknown := options.keys() - _settings.Options.__annotations__.keys():
-            raise TypeError(f"unknown options: {', '.join(sorted(unknown))}")
+        _settings.check_names(options, _settings.Options)
         seeds = _settings.endpoints(endpoints)
-        timeout, discover = options.get("timeout", DEFAULT_TIMEOUT), options.get("discover", True)
+        timeout, discover = seconds(options.get("timeout", DEFAULT_TIMEOUT)), options.get("discover", True)
         self.route = Route(seeds, timeout, discover=discover, region_confirms=options.get("region_confirms"))
         self.writers = Writers()
         self.httpx_options: dict[str, Any] = {
             "headers": _settings.headers(options),
             "verify": _settings.tls(options, self.route.scheme),
             # Feeds and renewals of locks must never wait for a connection.
-            "limits": httpx.Limits(max_connections=None, max_keepalive_connections=MAX_IN_FLIGHT),
+            "limits": httpx.Limits(
+                max_connections=None, max_keepalive_connections=MAX_IDLE_CONNECTIONS, keepalive_expiry=MAX_IDLE_TIME
+            ),
             "trust_env": False,
         }
         self._open()
+        self._pid = os.getpid()
+
+    def check_fork(self) -> None:
+        """A forked process must not use its parent's connections, tallies or mutexes."""
+        if self._pid != os.getpid():
+            self.route.nodes.after_fork()
+            self.writers.after_fork()
+            self._open()
+            self._pid = os.getpid()
 
     def _open(self) -> None:
         """Creates the pool of connections and its limits."""

@@ -2,7 +2,6 @@
 
 import json
 import math
-import os
 import secrets
 import threading
 import time
@@ -10,7 +9,20 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Generic, Self, TypeVar
 
-from ._documents import Field, Kind, convert, escape, kind_of, members_of, unescape
+from . import _json
+from ._documents import (
+    Field,
+    Kind,
+    NewField,
+    convert,
+    encode_field,
+    encode_number,
+    escape,
+    kind_of,
+    members_of,
+    unescape,
+)
+from ._duration import Duration, ttl_of
 from ._objects import idempotency_key, is_strong
 from ._route import Request, Route, Steps, target
 from .errors import RefusedError
@@ -55,9 +67,10 @@ class Writers:
         self._idle: dict[tuple[object, ...], list[Tally]] = {}
         self._mutex = threading.Lock()
 
+    def after_fork(self) -> None:
+        self._idle, self._mutex = {}, threading.Lock()
+
     def add(self, counter: tuple[object, ...], amount: int, send: Callable[[object], Steps[Any]]) -> Steps[Any]:
-        # A forked process must not continue its parent's tallies.
-        counter = (os.getpid(), *counter)
         now = time.time_ns() // 1_000_000
         with self._mutex:
             idle = self._idle.get(counter)
@@ -86,9 +99,9 @@ class TypedSteps:
         """Deletes the object. Not repeated after a lost response, since that could remove later updates."""
         yield from self._route.send(Request("DELETE", self._target(), repeatable=False))
 
-    def _expire(self, ttl: int) -> Steps[None]:
-        """Lets the existing object expire in `ttl` seconds."""
-        yield from self._route.send(Request("POST", self._target(renew=ttl)))
+    def _expire(self, ttl: Duration) -> Steps[None]:
+        """Lets the existing object expire after `ttl`."""
+        yield from self._route.send(Request("POST", self._target(renew=ttl_of(ttl))))
 
     def _target(self, **query: object) -> str:
         return target("kv", self._bucket, {"key": self._key, **query})
@@ -99,7 +112,7 @@ class TypedSteps:
             return None
         is_typed = response.headers.get("content-type") == "application/vnd.stator+json"
         if response.status == 200 and (is_typed or response.body.removeprefix(b"-").isdigit()):
-            value = convert(json.loads(response.body), unescape)
+            value = convert(_json.loads(response.body), unescape)
             if isinstance(value, expected):
                 return value
         raise self._wrong_type(kind)
@@ -116,11 +129,11 @@ class TypedSteps:
         return RefusedError(f"{self._bucket}/{self._key} is not a {kind}: use another key", code="wrong-type")
 
     def _post(self, update: object, *, repeatable: bool = True) -> Steps[Any]:
-        body = json.dumps(update, allow_nan=False).encode()
+        body = _json.dumps(update)
         # Strong buckets promise atomic updates, and these have no id there.
         repeatable = repeatable and not is_strong(self._bucket)
         request = Request("POST", self._target(), {"content-type": "application/json"}, body, repeatable)
-        return convert(json.loads((yield from self._route.send(request)).body), unescape)
+        return convert(_json.loads((yield from self._route.send(request)).body), unescape)
 
 
 def _check_amount(amount: int) -> None:
@@ -179,10 +192,10 @@ class MapSteps(TypedSteps):
         value: Field | None = yield from self._read("map", object, member=escape(name))
         return value
 
-    def _set(self, fields: Mapping[str, Field]) -> Steps[None]:
+    def _set(self, fields: Mapping[str, NewField]) -> Steps[None]:
         """Replaces these fields, and keeps the others."""
         if fields:
-            updates = {escape(name): {"set": convert(value, escape)} for name, value in fields.items()}
+            updates = {escape(name): {"set": encode_field(value)} for name, value in fields.items()}
             yield from self._post({"fields": updates})
 
     def _remove(self, *names: str) -> Steps[None]:
@@ -209,8 +222,16 @@ class MapSteps(TypedSteps):
         return (yield from send({"add": amount}, repeatable=False))
 
 
-def _bound(score: float | None, is_excluded: bool) -> str | None:
-    return None if score is None else f"({score}" if is_excluded else str(score)
+def _bounds(min: float | None, max: float | None, exclude_min: bool, exclude_max: bool) -> dict[str, str]:
+    bounds = {"min": (min, exclude_min), "max": (max, exclude_max)}
+    return {name: "(" * is_open + str(score) for name, (score, is_open) in bounds.items() if score is not None}
+
+
+def _encode_score(score: float) -> float | str:
+    if math.isnan(score) or float(score) != score:
+        raise ValueError(f"{score} can't be a score: use a number that a float holds exactly")
+    # JSON has no number for an infinite score.
+    return score if math.isfinite(score) else str(score)
 
 
 class SortedSetSteps(TypedSteps):
@@ -222,16 +243,52 @@ class SortedSetSteps(TypedSteps):
         exclude_min: bool = False,
         exclude_max: bool = False,
         descending: bool = False,
+        offset: int = 0,
         limit: int = DEFAULT_PAGE,
         after: str | None = None,
     ) -> Steps[Page[list[tuple[str, float]]]]:
         """Up to `limit` members with their scores from `min` to `max`, ordered by score and then by name."""
-        bounds = {"min": _bound(min, exclude_min), "max": _bound(max, exclude_max)}
-        path = self._target(order="desc" if descending else "asc", limit=limit, after=after or None, **bounds)
+        query = {"limit": limit, "offset": offset or None, "after": after or None}
+        path = self._target(
+            order="desc" if descending else "asc", **query, **_bounds(min, max, exclude_min, exclude_max)
+        )
         response = yield from self._route.send(Request("GET", path))
         found = [] if response.status == 404 else json.loads(response.body)
         members = [(unescape(item["member"]), float(item["score"])) for item in found]
         return Page(members, response.headers.get("stator-next"))
+
+    def _count(
+        self,
+        *,
+        min: float | None = None,
+        max: float | None = None,
+        exclude_min: bool = False,
+        exclude_max: bool = False,
+    ) -> Steps[int]:
+        """The number of members with a score from `min` to `max`."""
+        path = self._target(count="true", **_bounds(min, max, exclude_min, exclude_max))
+        response = yield from self._route.send(Request("GET", path))
+        return 0 if response.status == 404 else int(response.body)
+
+    def _rank(self, member: str, *, descending: bool = False) -> Steps[int | None]:
+        """The member's position, counted from 0; None if it is missing."""
+        path = self._target(rank=escape(member), order="desc" if descending else "asc")
+        response = yield from self._route.send(Request("GET", path))
+        return None if response.status == 404 else int(json.loads(response.body)["rank"])
+
+    def _score(self, member: str) -> Steps[float | None]:
+        """The member's score; None if it is missing."""
+        score = yield from self._read("sorted set", str, member=escape(member))
+        try:
+            return None if score is None else float(score)
+        except ValueError:
+            raise self._wrong_type("sorted set") from None
+
+    def _add(self, member: str, amount: float = 1) -> Steps[float]:
+        """Adds to a score, never twice, and returns the score that one replica knows."""
+        # Increments of scores have no id.
+        scores = yield from self._post({"scores": {escape(member): {"add": encode_number(amount)}}}, repeatable=False)
+        return float(scores["$scores"][member])
 
     def _page(self, *, limit: int = DEFAULT_PAGE, after: str | None = None) -> Steps[Page[dict[str, float]]]:
         """About `limit` scores by name, in no particular order. Even a page before the last may be empty."""
@@ -240,9 +297,7 @@ class SortedSetSteps(TypedSteps):
     def _set(self, scores: Mapping[str, float]) -> Steps[None]:
         """Inserts these members or replaces their scores, and keeps the others."""
         if scores:
-            # JSON has no number for an infinite score.
-            updates = {escape(name): score if math.isfinite(score) else str(score) for name, score in scores.items()}
-            yield from self._post({"scores": updates})
+            yield from self._post({"scores": {escape(name): _encode_score(score) for name, score in scores.items()}})
 
     def _remove(self, *members: str) -> Steps[None]:
         """Removes members."""

@@ -1,12 +1,12 @@
 """Values, their encodings and their siblings."""
 
-import json
 from base64 import b64decode
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Generic, TypeAlias, TypeVar
 
+from . import _json
 from .errors import DecodeError, SiblingsError
 
 T = TypeVar("T")
@@ -22,7 +22,7 @@ class Codec(Generic[T]):
     decode: Callable[[bytes], T]
 
 
-JSON: Codec[Any] = Codec("application/json", lambda value: json.dumps(value, allow_nan=False).encode(), json.loads)
+JSON: Codec[Any] = Codec("application/json", _json.dumps, _json.loads)
 TEXT: Codec[str] = Codec("text/plain; charset=utf-8", str.encode, bytes.decode)
 BYTES: Codec[bytes] = Codec("application/octet-stream", lambda value: bytes(memoryview(value)), bytes)
 

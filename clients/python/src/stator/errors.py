@@ -37,6 +37,15 @@ class PositionExpiredError(RefusedError):
     """The feed can't continue from this position. Discard your copy, and start without one."""
 
 
+class BatchError(StatorError):
+    """Some writes of a batch have failed. The others were applied."""
+
+    def __init__(self, message: str, errors: "dict[str, StatorError] | None" = None) -> None:
+        super().__init__(message)
+        self.errors = errors or {}
+        """By key. Each is refused or indeterminate."""
+
+
 class LockHeldError(RefusedError):
     """Somebody else holds the lock."""
 

@@ -1,0 +1,110 @@
+"""The nodes that a client knows, their health, and its budget for retries. Without I/O or a clock."""
+
+import random
+import threading
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+MIN_AVOIDANCE = 1.0
+MAX_AVOIDANCE = 30.0
+MAX_RETRY_TOKENS = 100.0
+RETRY_TOKENS_PER_SECOND = 10.0
+RETRY_TOKENS_PER_SUCCESS = 0.1
+
+# The application may have seeded the global generator alike in all its processes.
+RANDOM = random.SystemRandom()
+
+
+@dataclass
+class _Health:
+    probe_at: float | None
+    """None while the node gets its share of the requests."""
+    avoidance: float = MIN_AVOIDANCE
+
+
+class Nodes:
+    """Requests are spread over the healthy members. A new or failed member must pass a probe first.
+
+    An endpoint that isn't a member's own address, such as a load balancer, is used while no member is healthy.
+    """
+
+    def __init__(self, seeds: list[str], *, are_members: bool) -> None:
+        self._seeds = RANDOM.sample(seeds, len(seeds))
+        self._members = set(seeds if are_members else ())
+        self._health = {seed: _Health(None) for seed in self._seeds}
+        self._tokens = MAX_RETRY_TOKENS
+        self._refilled_at = 0.0
+        self._mutex = threading.Lock()
+
+    def __len__(self) -> int:
+        return len(self._health)
+
+    def after_fork(self) -> None:
+        self._mutex = threading.Lock()
+
+    def order(self) -> list[str]:
+        """All nodes, the best first."""
+        with self._mutex:
+            healthy = [node for node, health in self._health.items() if health.probe_at is None]
+            members = [node for node in healthy if node in self._members]
+            others = [node for node in healthy if node not in self._members]
+            avoided = sorted((at, node) for node, health in self._health.items() if (at := health.probe_at) is not None)
+        first = RANDOM.randrange(len(members) or 1)
+        return members[first:] + members[:first] + others + [node for _, node in avoided]
+
+    def set_members(self, members: Iterable[str], now: float) -> None:
+        with self._mutex:
+            self._members = set(members)
+            known = [*self._seeds, *RANDOM.sample(sorted(self._members), len(self._members))]
+            self._health = {node: self._health.get(node) or _Health(now) for node in known}
+
+    def forget(self, node: str) -> None:
+        with self._mutex:
+            if node not in self._seeds:
+                self._health.pop(node, None)
+
+    def claim_probe(self, now: float) -> str | None:
+        """A node whose probe is due. It counts as failed until it passes, so that only one caller waits for it."""
+        with self._mutex:
+            # Without a healthy node, the request itself is the probe.
+            if all(health.probe_at is not None for health in self._health.values()):
+                return None
+            for node, health in self._health.items():
+                if health.probe_at is not None and health.probe_at <= now:
+                    self._avoid(health, now)
+                    return node
+        return None
+
+    def passed_probe(self, node: str) -> None:
+        """Keeps the avoidance: a node that is cut off from its peers passes probes, and fails requests."""
+        with self._mutex:
+            if health := self._health.get(node):
+                health.probe_at = None
+
+    def succeeded(self, node: str) -> None:
+        with self._mutex:
+            self._tokens = min(MAX_RETRY_TOKENS, self._tokens + RETRY_TOKENS_PER_SUCCESS)
+            if node in self._health:
+                self._health[node] = _Health(None)
+
+    def failed(self, node: str, now: float) -> None:
+        with self._mutex:
+            # Concurrent failures count once.
+            if (health := self._health.get(node)) and (health.probe_at is None or health.probe_at <= now):
+                self._avoid(health, now)
+
+    def reserve_retry(self, now: float, max_wait: float) -> float | None:
+        """The time until the budget allows a retry, or None if that is later than `max_wait`."""
+        with self._mutex:
+            refill = max(0.0, now - self._refilled_at) * RETRY_TOKENS_PER_SECOND
+            self._tokens, self._refilled_at = min(MAX_RETRY_TOKENS, self._tokens + refill), max(now, self._refilled_at)
+            wait = max(0.0, (1 - self._tokens) / RETRY_TOKENS_PER_SECOND)
+            if wait > max_wait:
+                return None
+            self._tokens -= 1
+            return wait
+
+    @staticmethod
+    def _avoid(health: _Health, now: float) -> None:
+        health.probe_at = now + health.avoidance
+        health.avoidance = min(MAX_AVOIDANCE, health.avoidance * 2)
