@@ -1,16 +1,19 @@
 """Real nodes on loopback, and proxies that lose responses or parts of them."""
 
 import contextlib
+import functools
 import json
 import os
 import random
 import re
+import select
 import signal
 import socket
 import subprocess
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 
 import httpx
 
@@ -45,9 +48,11 @@ def eventually(condition, seconds=180):
 
 
 class Node:
-    def __init__(self, directory, name, *flags, scheme="http"):
+    def __init__(self, directory, name, *flags, scheme="http", network=None):
         self.name = name
         self.peer, http = free_address(), free_address()
+        if network:
+            flags += ("--advertise", network.link(self))
         self.url = f"{scheme}://{http}"
         self.log = directory / f"{name}.log"
         self.flags = ["--name", name, "--data", directory / name, "--peer", self.peer, "--http", http, "--resp", ""]
@@ -94,17 +99,18 @@ class Node:
 
 
 @contextlib.contextmanager
-def cluster(directory, size, *flags, scheme="http", env=None):
+def cluster(directory, size, *flags, scheme="http", env=None, network=None):
     if size == 1:
         # The maximum: a write that is never repeated must not time out in the node.
         flags += ("--request-timeout", "10s")
-    nodes = [Node(directory, "n1", "--init", "--partitions", "8", "--replicas", str(size), *flags, scheme=scheme)]
+    flags += ("--init", "--partitions", "8", "--replicas", str(size))
+    nodes = [Node(directory, "n1", *flags, scheme=scheme, network=network)]
     try:
         first = nodes[0]
         first.env = env or {}
         first.await_members(1)
         for number in range(2, size + 1):
-            nodes.append(Node(directory, f"n{number}", "--join", first.peer))
+            nodes.append(Node(directory, f"n{number}", "--join", first.peer, network=network))
         if size > 1:
             eventually(lambda: len(first.document("cluster", "plan").get("changes", [])) == size - 1)
             version = eventually(lambda: first.document("cluster", "plan").get("version"))
@@ -121,6 +127,107 @@ def cluster(directory, size, *flags, scheme="http", env=None):
 def is_settled(node):
     status = node.document("cluster", "status")
     return status.get("ring_version", 0) > 1 and not status.get("transition")
+
+
+class Network:
+    """Carries the traffic between nodes, and can cut one off from its peers while clients still reach it."""
+
+    def __init__(self):
+        self.isolated = None
+        self.listeners = []
+
+    def link(self, node):
+        address = free_address()
+        self.listeners.append(socket.create_server(split(address)))
+        threading.Thread(target=self.accept, args=[self.listeners[-1], node], daemon=True).start()
+        return address
+
+    @contextlib.contextmanager
+    def cut_off(self, node):
+        self.isolated = node
+        try:
+            yield
+        finally:
+            self.isolated = None
+
+    def close(self):
+        for listener in self.listeners:
+            listener.shutdown(socket.SHUT_RDWR)
+            listener.close()
+
+    def accept(self, listener, node):
+        with contextlib.suppress(OSError):
+            while True:
+                threading.Thread(target=self.forward, args=[*listener.accept(), node], daemon=True).start()
+
+    def forward(self, client, address, node):
+        @functools.cache
+        def is_cut(isolated):
+            return isolated is not None and (isolated is node or has_port(isolated.process.pid, address[1]))
+
+        with contextlib.suppress(OSError), client, socket.create_connection(split(node.peer)) as server:
+            other = {client: server, server: client}
+            for end in other:
+                end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while True:
+                for end in select.select([*other], [], [])[0]:
+                    while is_cut(self.isolated):
+                        time.sleep(0.05)
+                    if not (data := end.recv(65536)):
+                        return
+                    other[end].sendall(data)
+
+
+def split(address):
+    host, _, port = address.rpartition(":")
+    return host, int(port)
+
+
+def has_port(pid, port):
+    """Whether the process has a TCP socket with this local port. Linux only."""
+    rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
+    sockets = {f"socket:[{row[9]}]" for row in rows if row[1].endswith(f":{port:04X}")}
+    for descriptor in Path(f"/proc/{pid}/fd").iterdir():
+        with contextlib.suppress(OSError):
+            if os.readlink(descriptor) in sockets:
+                return True
+    return False
+
+
+class MockNode(ThreadingHTTPServer):
+    """Calls `respond(handler)` for a status and a document, and records the requests. With None, it hangs up."""
+
+    request_queue_size = 256
+
+    def __init__(self, respond):
+        super().__init__(("127.0.0.1", 0), MockHandler)
+        self.respond, self.requests = respond, []
+        self.address = f"127.0.0.1:{self.server_port}"
+        self.url = f"http://{self.address}"
+        threading.Thread(target=self.serve_forever, args=[0.01], daemon=True).start()
+
+    def __exit__(self, *_):
+        self.shutdown()
+        self.server_close()
+
+
+class MockHandler(BaseHTTPRequestHandler):
+    def respond(self):
+        self.body = self.rfile.read(int(self.headers.get("content-length", 0)))
+        self.server.requests.append(self.path.partition("?")[0])
+        if response := self.server.respond(self):
+            body = json.dumps(response[1]).encode()
+            self.send_response(response[0])
+            self.send_header("stator-request-id", "1")
+            self.send_header("content-length", len(body))
+            self.send_header("connection", "close")
+            self.end_headers()
+            self.wfile.write(body)
+
+    do_GET = do_PUT = do_POST = respond  # noqa: N815
+
+    def log_message(self, *_):
+        pass
 
 
 class LossyProxy:

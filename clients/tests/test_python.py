@@ -1,11 +1,20 @@
 """Behaviour that only the Python client has."""
 
+import asyncio
+import copy
+import json
+import math
 import os
+import signal
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime, timedelta
 
+import httpx
 import pytest
 
 import stator
-from nodes import TIMEOUT
+from nodes import TIMEOUT, MockNode, eventually
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
@@ -46,3 +55,81 @@ def test_a_deletion_reports_its_progress(node, name):
         bucket.put(f"a{number}", 1, context="")
     assert bucket.delete_prefix("a", progress=counts.append) == 40
     assert counts == sorted(counts) and counts[0] < counts[-1] == 40
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_forked_process_does_not_wait_for_its_parents_threads(name):
+    parent_may_finish = threading.Event()
+
+    def respond(request):
+        if json.loads(request.body)["tally"]["total"] == 1:
+            parent_may_finish.wait()
+        return 200, 1
+
+    with MockNode(respond) as mock, ThreadPoolExecutor(8) as pool:
+        counter = stator.Client(mock.url, discover=False, timeout=TIMEOUT).counter(name, "counter")
+        try:
+            for _ in range(8):
+                pool.submit(counter.add, 1)
+            eventually(lambda: len(mock.requests) == 8)
+            if not (child := os.fork()):
+                signal.alarm(120)
+                try:
+                    os._exit(counter.add(1000))
+                finally:
+                    os._exit(2)
+            assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 1
+        finally:
+            parent_may_finish.set()
+
+
+@pytest.mark.parametrize("method", ["PUT", "DELETE"])
+def test_a_cancelled_task_leaves_no_lock(node, name, method):
+    async def main():
+        async def job():
+            async with db.lock(f"strong.{name}", "lock", ttl=timedelta(hours=1)):
+                pass
+
+        async def cancel(message):
+            # A put is cancelled once it has taken the lock, and a delete before it has freed it.
+            if isinstance(message, httpx.Response) == (method == "PUT"):
+                request = message.request if method == "PUT" else message
+                if request.method == method and not task.cancelling():
+                    task.cancel()
+                    await asyncio.sleep(0)
+
+        async with stator.AsyncClient(node.url, timeout=TIMEOUT) as db:
+            db._driver.http.event_hooks = {"request": [cancel], "response": [cancel]}
+            task = asyncio.create_task(job())
+            with pytest.raises(asyncio.CancelledError):
+                await task
+
+    asyncio.run(main())
+    assert stator.Client(node.url, timeout=TIMEOUT).bucket(f"strong.{name}").get("lock").raw == []
+
+
+def test_an_update_within_an_update_does_not_wait_for_itself(node, name):
+    bucket = stator.Client(node.url, timeout=TIMEOUT).bucket(name)
+    bucket.update("key", lambda _: bucket.update("key", lambda _: 1) + 1)
+    assert sorted(bucket.get("key").values) == [1, 2]
+
+
+def test_values_are_kept_or_refused(node, name):
+    db = stator.Client(node.url, timeout=TIMEOUT)
+    bucket, fields = db.bucket(name), db.map(name, "map")
+    node.cli("put", name, "key", "[0.12345678901234567890123, 1e400]")
+    bucket.update("key", copy.deepcopy)
+    assert node.cli("get", name, "key") == "[0.12345678901234567890123, 1e400]"
+    fields.set({"tags": {"b", "a"}, "id": 2**63 - 1})
+    assert fields.get() == {"tags": ["a", "b"], "id": 2**63 - 1}
+    for mistake in (
+        lambda: bucket.put("key", {1: "a"}),
+        lambda: bucket.put("key", math.nan),
+        lambda: bucket.get_many("key"),
+        lambda: bucket.put("key", 1, ttl=math.inf),
+        lambda: fields.set({"tags": datetime.now()}),
+        lambda: db.set(name, "set").add(1),
+        lambda: db.sorted_set(name, "scores").set({"id": 2**53 + 1}),
+    ):
+        with pytest.raises((TypeError, ValueError)):
+            mistake()

@@ -1,4 +1,4 @@
-"""Listings, deletions of many keys, and collections in parts. Each scenario runs with all three clients."""
+"""Listings, deletions of many keys, and collections in parts. Each scenario runs with all clients."""
 
 import json
 from math import inf
@@ -50,6 +50,30 @@ def test_keys_are_listed_in_order(db, name, prefix):
     with pytest.raises(stator.RefusedError) as refusal:
         keys(bucket, after="nonsense")
     assert refusal.value.code == "cursor-invalid"
+
+
+@pytest.mark.parametrize("prefix", ["", "strong."])
+def test_a_range_of_keys_is_listed_in_either_direction(db, name, prefix):
+    bucket = db.bucket(prefix + name)
+    for key in ("a/1", "b/1", "b/2 &", "b/3", "b/4", "c"):
+        bucket.put(key, key)
+    assert keys(bucket, start="b/2 &", end="b/4") == ["b/2 &", "b/3"]
+    assert keys(bucket, start="b/2 &", end="b/4", descending=True) == ["b/3", "b/2 &"]
+    newest = list(bucket.keys(prefix="b/", descending=True, limit=2))
+    assert [listed.key for listed in newest] == ["b/4", "b/3"]
+    assert list(values(bucket, prefix="b/", descending=True, after=newest[-1].cursor)) == ["b/2 &", "b/1"]
+
+
+@pytest.mark.parametrize("prefix", ["", "strong."])
+def test_scores_are_incremented_ranked_and_counted(db, name, prefix):
+    sales = db.sorted_set(prefix + name, "sales")
+    assert (sales.count(), sales.rank("ann"), sales.score("ann")) == (0, None, None)
+    sales.set({"ann": 7, "$max": 5})
+    assert (sales.add("base64:cy", 2.5), sales.add("base64:cy", 6.5), sales.add("ann", -1)) == (2.5, 9, 6)
+    assert [sales.rank(member) for member in ("$max", "ann", "base64:cy", "dee")] == [0, 1, 2, None]
+    assert (sales.rank("base64:cy", descending=True), sales.score("base64:cy"), sales.score("dee")) == (0, 9, None)
+    assert (sales.count(), sales.count(min=6), sales.count(min=5, exclude_min=True, max=8)) == (3, 2, 1)
+    assert sales.by_score(descending=True, offset=1, limit=1).members == [("ann", 6)]
 
 
 def test_a_listed_entry_is_as_good_as_a_read(db, name):

@@ -1,9 +1,10 @@
-"""The scenarios. Each runs with the sync and async Python clients and with the TypeScript client.
+"""The scenarios. Each runs with the sync and async Python clients, and with those for TypeScript and Go.
 
 None depends on the machine's speed: timeouts are too long to expire, unless the scenario sets the client's clock.
 """
 
 import contextlib
+import itertools
 import json
 import re
 import threading
@@ -486,8 +487,9 @@ def test_failover(languages, nodes, name):
     """All clients run a cart, a counter, a lock and a feed reader, while one node after another is killed."""
     stop = threading.Event()
     # One endpoint each, so that a client survives only by discovery.
-    clients = [language.connect(node.url) for language, node in zip(languages.values(), nodes, strict=True)]
-    done = {(index, job): 0 for index in range(3) for job in ("cart", "counter", "lock")}
+    clients = [language.connect(node.url) for language, node in zip(languages.values(), itertools.cycle(nodes))]
+    indexes = range(len(clients))
+    done = {(index, job): 0 for index in indexes for job in ("cart", "counter", "lock")}
     copies = [{} for _ in clients]
     tokens = []
 
@@ -536,8 +538,8 @@ def test_failover(languages, nodes, name):
 
     errors = []
     try:
-        readers = [start(follow, index) for index in range(3)]
-        writers = [start(repeat, index, job) for index in range(3) for job in (cart, counter, lock)]
+        readers = [start(follow, index) for index in indexes]
+        writers = [start(repeat, index, job) for index in indexes for job in (cart, counter, lock)]
         await_progress()
         for node in nodes:
             node.kill()
@@ -549,12 +551,12 @@ def test_failover(languages, nodes, name):
                 member.await_members(3)
         stop.set()
         eventually(lambda: not any(thread.is_alive() for thread in writers))
-        total = {job: sum(done[index, job] for index in range(3)) for job in ("cart", "counter", "lock")}
-        items = {f"{index}-{number}" for index in range(3) for number in range(done[index, "cart"])}
+        total = {job: sum(done[index, job] for index in indexes) for job in ("cart", "counter", "lock")}
+        items = {f"{index}-{number}" for index in indexes for number in range(done[index, "cart"])}
         clients[0].bucket(name, merge=union, r=3).update("cart", adding("end"))
         eventually(lambda: not any(thread.is_alive() for thread in readers))
         assert not errors
-        assert [set(copy["cart"]) for copy in copies] == [items | {"end"}] * 3
+        assert [set(copy["cart"]) for copy in copies] == [items | {"end"}] * len(clients)
         assert tokens == sorted(set(tokens))
         for db in clients:
             assert db.bucket(f"{name}-likes", r=3).get("post").value == total["counter"]
@@ -568,17 +570,16 @@ def test_a_frozen_node_is_left(language, nodes, name):
     # Attempts time out in real time, but the client never gives up: the next scenario is about its deadline.
     language.set_clock(0)
     db, bucket = language.connect([node.url for node in nodes], discover=False, timeout=4), f"strong.{name}"
-    with pytest.raises(stator.RefusedError) as refusal:
-        db.bucket(name, r=9).get("key")
-    (current,) = (node for node in nodes if node.url in str(refusal.value))
+    current = nodes[0]
     # The other nodes pass a strong write to the key's first owner until they notice that it is frozen.
     key = next(key for key in map(str, range(100)) if first_owner(current, bucket, key) == current.name)
     language.connect(current.url).counter(bucket, key).add(1)
     with current.frozen():
-        assert db.counter(bucket, key).add(1) == 2
+        # Nodes are chosen at random, so one of these very likely begins at the frozen one.
+        assert [db.counter(bucket, key).add(1) for _ in range(20)] == list(range(2, 22))
     for node in nodes:
         node.await_members(3)
-    assert db.counter(bucket, key).get() == 2
+    assert db.counter(bucket, key).get() == 21
 
 
 SILENT = [[TIMEOUT, None]]
