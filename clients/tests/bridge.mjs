@@ -7,6 +7,7 @@ import process from "node:process";
 import { createInterface } from "node:readline";
 import * as stator from "stator-client";
 
+import { parse, stringify } from "./node_modules/stator-client/dist/json.js";
 import { Route } from "./node_modules/stator-client/dist/route.js";
 import { NoResponse } from "./node_modules/stator-client/dist/transport.js";
 
@@ -47,10 +48,24 @@ const handles = [
   },
 ];
 
-function revive(_, value) {
-  if (value?.$script) return new Function("stator", `return ${value.$script}`)(stator);
-  if (value?.$bytes) return Uint8Array.from(value.$bytes);
-  return value?.$handle ? handles[value.$handle] : (value ?? undefined);
+function revive(value) {
+  if (value instanceof stator.PreciseNumber) return Number(value);
+  if (typeof value !== "object" || value === null) return value ?? undefined;
+  if (Array.isArray(value)) return value.map(revive);
+  if (value.$script) return new Function("stator", `return ${value.$script}`)(stator);
+  if (value.$bytes) return Uint8Array.from(value.$bytes);
+  if (value.$set) return new Set(value.$set);
+  return value.$handle ? handles[value.$handle] : mapValues(Object.entries(value), revive);
+}
+
+function mapValues(entries, convert) {
+  return Object.fromEntries([...entries].map(([name, value]) => [name, convert(value)]));
+}
+
+function encodeError(error) {
+  const errors = error instanceof stator.BatchError ? mapValues(error.errors, encodeError) : undefined;
+  const { status, code, version } = error;
+  return { error: error.name, message: error.message, status, code, version, errors };
 }
 
 function encode(method, value) {
@@ -61,6 +76,9 @@ function encode(method, value) {
   }
   if (method === "page") return { page: encode("", value.members), next: value.next };
   if (method === "byScore") return { scores: value.members.map(([name, score]) => [name, `${score}`]), next: value.next };
+  if (method === "getMany") return { entries: mapValues(value, (entry) => encode("", entry)) };
+  if (typeof value === "number" && !Number.isFinite(value)) return { float: `${value}` };
+  if (value instanceof stator.PreciseNumber || value === null) return { value };
   if (value instanceof Set) return { set: [...value] };
   if (value instanceof Uint8Array) return { bytes: [...value] };
   const isData = typeof value !== "object" || Array.isArray(value) || value.constructor === Object;
@@ -68,13 +86,14 @@ function encode(method, value) {
 }
 
 createInterface({ input: process.stdin }).on("line", async (line) => {
-  const { id, handle, method, args } = JSON.parse(line, revive);
+  const { id, handle, method, args } = revive(parse(line));
   let reply;
   try {
     const member = handles[handle][method];
-    reply = encode(method, typeof member === "function" ? await member.apply(handles[handle], args) : member);
+    const result = typeof member === "function" ? await member.apply(handles[handle], args) : member;
+    reply = stringify({ id, ...encode(method, result) });
   } catch (error) {
-    reply = { ...error, error: error.name, message: error.message };
+    reply = stringify({ id, ...encodeError(error) });
   }
-  console.log(JSON.stringify({ id, ...reply }));
+  console.log(reply);
 });

@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import threading
 from concurrent.futures import Future
+from datetime import timedelta
 from pathlib import Path
 
 import stator
@@ -43,8 +44,13 @@ class TypeScript:
             future.set_exception(AssertionError("the Node.js process has ended"))
 
     def call(self, handle, method, *args, **options):
-        for name in {"timeout", "wait"} & options.keys():
-            options[f"{name}_ms"] = options.pop(name) * 1000
+        for name, value in [*options.items()]:
+            if name in ("timeout", "wait") or isinstance(value, timedelta):
+                options[f"{name}_ms"] = milliseconds(options.pop(name))
+            elif value is None and method == "configure":
+                options[name] = {"$script": "null"}  # None otherwise stands for undefined.
+        if method == "expire" and isinstance(args[0], timedelta):
+            args = ({"ttlMs": milliseconds(args[0])},)
         if method == "update" and len(args) == 2:
             args += (options.pop("merge", None),)
         if options:
@@ -57,16 +63,19 @@ class TypeScript:
         with self.mutex:
             self.process.stdin.write(message.encode() + b"\n")
             self.process.stdin.flush()
-        return self.decode(future.result(TIMEOUT))
+        result = self.decode(future.result(TIMEOUT))
+        if method in ("configure", "properties"):
+            return {snake_case(name): value for name, value in result.items()}
+        return result
 
     def decode(self, reply):
         match reply:
-            case {"error": "TypeError", "message": message}:
-                raise ValueError(message)
-            case {"error": name, "message": message}:
-                error = getattr(stator, name, AssertionError)(message)
-                vars(error).update({name: reply.get(name) for name in ("status", "code", "version")})
-                raise error
+            case {"error": _}:
+                raise error_of(reply)
+            case {"entries": entries}:
+                return {key: self.decode(entry) for key, entry in entries.items()}
+            case {"float": text}:
+                return float(text)
             case {"handle": handle}:
                 return Remote(self, handle)
             case {"set": members}:
@@ -103,7 +112,27 @@ def camel_case(name):
     return first + "".join(word.title() for word in rest)
 
 
+def snake_case(name):
+    return re.sub(r"[A-Z]", lambda letter: f"_{letter[0].lower()}", name)
+
+
+def milliseconds(duration):
+    return 1000 * (duration.total_seconds() if isinstance(duration, timedelta) else duration)
+
+
+def error_of(reply):
+    if reply["error"] == "TypeError":
+        return ValueError(reply["message"])
+    error = getattr(stator, reply["error"], AssertionError)(reply["message"])
+    vars(error).update({name: reply.get(name) for name in ("status", "code", "version")})
+    if "errors" in reply:
+        error.errors = {key: error_of(failure) for key, failure in reply["errors"].items()}
+    return error
+
+
 def encode(value):
+    if isinstance(value, set | frozenset):
+        return {"$set": list(value)}
     if isinstance(value, Remote):
         return {"$handle": value.handle}
     if isinstance(value, bytes):

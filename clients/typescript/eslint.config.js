@@ -1,7 +1,7 @@
-import js from "@eslint/js";
-import ts from "typescript-eslint";
+const js = require("@eslint/js");
+const ts = require("typescript-eslint");
 
-export default ts.config(js.configs.recommended, {
+module.exports = ts.config(js.configs.recommended, {
   files: ["**/*.ts"],
   extends: [ts.configs.strictTypeChecked],
   languageOptions: { parserOptions: { projectService: true } },

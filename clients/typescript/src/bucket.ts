@@ -1,16 +1,18 @@
 // Reads and writes of plain and strong keys.
 
-import { setTimeout as sleep } from "node:timers/promises";
-
-import { Assembly, type Kind, kindOf } from "./documents.js";
-import { ConditionFailedError, RefusedError } from "./errors.js";
+import { execute, isTransient, notSent, type Operation } from "./batch.js";
+import { Assembly, entriesOf, type Kind, kindOf } from "./documents.js";
+import { ttlOf, type TtlOptions } from "./duration.js";
+import { BatchError, ConditionFailedError, RefusedError, StatorError } from "./errors.js";
 import { type ChangeEvent, changes, type ChangesOptions, type MemberChangesOptions, type MemberEvent } from "./feed.js";
 import { deletion, list, type ListedEntry, type ListedKey, type ListedLine, type ListOptions } from "./listing.js";
-import { pause, type Query, type Route, target } from "./route.js";
+import { decodeProperties, encodeProperties, type Properties, type PropertyChanges } from "./properties.js";
+import type { Queues } from "./queues.js";
+import { pause, percentEncode, type Query, type Route, target } from "./route.js";
 import { keyOf } from "./stream.js";
 import { conditions, idempotencyKey, isStrong, versionIn, versionOf } from "./strong.js";
 import type { Headers, Request, Response } from "./transport.js";
-import { type Codec, Entry, entryOf, type Format, json, type Merge, type Sibling } from "./values.js";
+import { type Codec, encode, Entry, entryOf, type Format, json, type Merge, type Sibling } from "./values.js";
 
 const MAX_PAGE = 4096;
 
@@ -36,24 +38,43 @@ export interface DeleteOptions extends Conditions {
   context?: string;
 }
 
-export interface PutOptions extends DeleteOptions {
-  /** Seconds until the value expires. */
-  ttl?: number;
+export interface PutOptions extends DeleteOptions, TtlOptions {}
+
+export type UpdateOptions = Pick<PutOptions, "ttl" | "ttlMs" | "fence">;
+
+export type ByKey<T> = Readonly<Record<string, T>> | ReadonlyMap<string, T>;
+
+export interface DeleteManyOptions {
+  /** Of earlier reads; a key that is left out gets none. Without this option, the keys are read first. */
+  contexts?: ByKey<string>;
 }
 
-export type UpdateOptions = Pick<PutOptions, "ttl" | "fence">;
+export interface PutManyOptions extends DeleteManyOptions, TtlOptions {}
+
+function ttlHeader(ttl: number | undefined): Headers {
+  return ttl === undefined ? {} : { "stator-ttl": String(ttl) };
+}
+
+function keyList(keys: Iterable<string>): string[] {
+  if (typeof keys === "string") {
+    throw new TypeError("pass a list of keys: a string would count as one key for each character");
+  }
+  return [...keys];
+}
 
 /** The keys of a bucket, with values of one type. */
 export class Bucket<T> {
   readonly name: string;
   readonly #route: Route;
+  readonly #updates: Queues;
   readonly #format: Format<T>;
   readonly #quorums: Query;
 
   /** @internal */
-  constructor(route: Route, name: string, { codec = json(), merge, r, w, quorum }: BucketOptions<T>) {
+  constructor(route: Route, updates: Queues, name: string, { codec = json(), merge, r, w, quorum }: BucketOptions<T>) {
     this.name = name;
     this.#route = route;
+    this.#updates = updates;
     this.#format = { codec, merge };
     this.#quorums = { r, w, quorum };
   }
@@ -64,10 +85,9 @@ export class Bucket<T> {
   }
 
   /** Replaces the values that the context covers. Returns the new version of a strong key, and otherwise 0. */
-  async put(key: string, value: T, { context, ttl, ifVersion, fence }: PutOptions = {}): Promise<number> {
-    const headers = conditions(ifVersion, fence);
-    if (ttl !== undefined) headers["stator-ttl"] = String(ttl);
-    return this.#store(key, value, context, headers);
+  async put(key: string, value: T, options: PutOptions = {}): Promise<number> {
+    const { context, ifVersion, fence } = options;
+    return this.#store(key, value, context, { ...conditions(ifVersion, fence), ...ttlHeader(ttlOf(options)) });
   }
 
   /** Deletes the values that the context covers. */
@@ -78,34 +98,64 @@ export class Bucket<T> {
   /**
    * Reads, merges siblings, applies `fn`, and stores and returns its result. Keeps the expiry unless given `ttl`.
    * In a strong bucket this is atomic, and `fn` runs again if another write came first.
+   * A client's updates of one key take turns.
    */
   async update(
     key: string,
     fn: (value: T | undefined) => T | Promise<T>,
     merge: Merge<T> | undefined = this.#format.merge,
-    { ttl, fence }: UpdateOptions = {},
+    options: UpdateOptions = {},
   ): Promise<T> {
-    let deadline: number | undefined;
-    for (let attempt = 0; ; attempt++) {
-      const entry = await this.#get(key, { ...this.#format, merge });
-      deadline ??= performance.now() + this.#route.timeoutMs;
-      const value = await fn(entry.value);
-      const headers = conditions(undefined, fence);
-      if (ttl !== undefined) headers["stator-ttl"] = String(ttl);
-      else if (entry.raw.length > 0) headers["stator-expires"] = entry.expires ?? "never";
-      try {
-        await this.#store(key, value, entry.context, headers);
-        return value;
-      } catch (error) {
-        if (!(error instanceof ConditionFailedError)) throw error;
-        const isFencedOff = fence !== undefined && error.version === entry.version;
-        if (isFencedOff || performance.now() >= deadline) throw error;
-      }
-      await sleep(pause(attempt));
-    }
+    const ttl = ttlOf(options);
+    return this.#updates.run(this.name, key, () => this.#update(key, fn, merge, { ttl, fence: options.fence }));
   }
 
-  /** Yields the keys that begin with `prefix`, in the order of their bytes, and continues if a node fails. */
+  /** Reads keys in batches. The result has an entry for each, also if it is missing. */
+  async getMany(keys: Iterable<string>): Promise<Map<string, Entry<T>>> {
+    const operations = new Map(keyList(keys).map((key) => [key, this.#operation("get", key)]));
+    const entries = new Map<string, Entry<T>>();
+    for (const [key, result] of await execute(this.#route, this.#quorums, operations)) {
+      if (result instanceof StatorError) throw result;
+      const values = result.object ? [result.object] : (result.siblings ?? []);
+      const version = values.length > 0 && isStrong(this.name) ? versionIn(result.etag) : 0;
+      entries.set(key, entryOf(this.#format, key, values, result.context ?? "", version));
+    }
+    return entries;
+  }
+
+  /** Like `put` for each key, in batches. It isn't atomic: a `BatchError` names the keys that have failed. */
+  async putMany(values: ByKey<T>, options: PutManyOptions = {}): Promise<void> {
+    const { codec } = this.#format;
+    const members = { content_type: codec.contentType, ttl: ttlOf(options) };
+    const operations = entriesOf(values).map(([key, value]): [string, Operation] => [
+      key,
+      { ...this.#operation("put", key), ...members, value: Buffer.from(encode(codec, value)).toString("base64") },
+    ]);
+    await this.#writeMany(new Map(operations), options);
+  }
+
+  /** Like `delete` for each key, in batches. It isn't atomic: a `BatchError` names the keys that have failed. */
+  async deleteMany(keys: Iterable<string>, options: DeleteManyOptions = {}): Promise<void> {
+    await this.#writeMany(new Map(keyList(keys).map((key) => [key, this.#operation("delete", key)])), options);
+  }
+
+  /** Creates the bucket or changes these properties, and returns all of them. */
+  async configure(changes: PropertyChanges = {}): Promise<Properties> {
+    const { body } = await this.#route.send({
+      method: "PUT",
+      target: target("buckets", this.name, {}),
+      headers: { "content-type": "application/json" },
+      body: encodeProperties(changes),
+    });
+    return decodeProperties(body);
+  }
+
+  /** The bucket's properties; the defaults if it doesn't exist yet. */
+  async properties(): Promise<Properties> {
+    return decodeProperties((await this.#route.send({ method: "GET", target: target("buckets", this.name, {}) })).body);
+  }
+
+  /** Yields a range of keys in the order of their bytes, and continues if a node fails. */
   async *keys(options: ListOptions = {}): AsyncGenerator<ListedKey, void> {
     for await (const line of this.#list(options)) yield { key: keyOf(line), cursor: line.cursor };
   }
@@ -186,10 +236,81 @@ export class Bucket<T> {
     return new Entry(format, key, [body], context, version, headers["stator-expires"]);
   }
 
-  async #store(key: string, value: T, context: string | undefined, headers: Headers): Promise<number> {
-    const { codec } = this.#format;
-    const typed = { ...headers, "content-type": codec.contentType };
-    const response = await this.#write("PUT", key, context, typed, codec.encode(value));
+  async #update(
+    key: string,
+    fn: (value: T | undefined) => T | Promise<T>,
+    merge: Merge<T> | undefined,
+    { ttl, fence }: UpdateOptions,
+  ): Promise<T> {
+    let deadline: number | undefined;
+    for (let attempt = 0; ; attempt++) {
+      const entry = await this.#get(key, { ...this.#format, merge });
+      deadline ??= performance.now() + this.#route.timeoutMs;
+      const value = await fn(entry.value);
+      const headers = { ...conditions(undefined, fence), ...ttlHeader(ttl) };
+      if (ttl === undefined && entry.raw.length > 0) headers["stator-expires"] = entry.expires ?? "never";
+      try {
+        await this.#store(key, value, entry.context, headers);
+        return value;
+      } catch (error) {
+        if (!(error instanceof ConditionFailedError)) throw error;
+        const isFencedOff = fence !== undefined && error.version === entry.version;
+        if (isFencedOff || performance.now() >= deadline) throw error;
+      }
+      await this.#route.timers.sleep(pause(attempt));
+    }
+  }
+
+  #operation(op: Operation["op"], key: string): Operation {
+    this.#target(key); // Refuses the same names as a single request.
+    return { op, bucket: percentEncode(this.name), key: percentEncode(key) };
+  }
+
+  async #writeMany(operations: Map<string, Operation>, { contexts }: DeleteManyOptions): Promise<void> {
+    const known = new Map(entriesOf(contexts ?? {}));
+    if (!contexts && !isStrong(this.name)) {
+      for (const [key, { context }] of await this.getMany(operations.keys())) known.set(key, context);
+    }
+    for (const [key, operation] of operations) operation.context = known.get(key) || undefined;
+    const results = isStrong(this.name)
+      ? await this.#writeSingly(operations)
+      : await execute(this.#route, this.#quorums, operations);
+    const errors = new Map<string, StatorError>();
+    for (const [key, result] of results) if (result instanceof StatorError) errors.set(key, result);
+    const [first] = errors;
+    if (!first) return;
+    const example = `such as '${first[0]}': ${first[1].message}`;
+    throw new BatchError(`${errors.size} of ${operations.size} writes have failed, ${example}`, errors);
+  }
+
+  /** For strong keys: in a batch, their writes would have no idempotency key. Returns the failures. */
+  async #writeSingly(operations: Map<string, Operation>): Promise<Map<string, StatorError>> {
+    const errors = new Map<string, StatorError>();
+    let hasFailed = false;
+    for (const [key, { value, context, ttl }] of operations) {
+      if (hasFailed) {
+        errors.set(key, notSent());
+        continue;
+      }
+      try {
+        if (value === undefined) await this.#write("DELETE", key, context, {});
+        else await this.#storeBytes(key, Buffer.from(value, "base64"), context, ttlHeader(ttl));
+      } catch (error) {
+        if (!(error instanceof StatorError)) throw error;
+        errors.set(key, error);
+        hasFailed = isTransient(error);
+      }
+    }
+    return errors;
+  }
+
+  #store(key: string, value: T, context: string | undefined, headers: Headers): Promise<number> {
+    return this.#storeBytes(key, encode(this.#format.codec, value), context, headers);
+  }
+
+  async #storeBytes(key: string, body: Uint8Array, context: string | undefined, headers: Headers): Promise<number> {
+    const typed = { ...headers, "content-type": this.#format.codec.contentType };
+    const response = await this.#write("PUT", key, context, typed, body);
     return isStrong(this.name) ? versionOf(response) : 0;
   }
 

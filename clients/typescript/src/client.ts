@@ -1,5 +1,6 @@
 import { Bucket, type BucketOptions } from "./bucket.js";
 import { Lock, type LockOptions } from "./lock.js";
+import { Queues } from "./queues.js";
 import { Route } from "./route.js";
 import type { ClientOptions } from "./settings.js";
 import { Counter, SortedSet, StatorMap, StatorSet, Writers } from "./types.js";
@@ -7,16 +8,18 @@ import { Counter, SortedSet, StatorMap, StatorSet, Writers } from "./types.js";
 /** A cluster. Share one client in a process. Without options, it uses the variables of the command line. */
 export class Client {
   readonly #route: Route;
+  readonly #updates: Queues;
   readonly #writers = new Writers();
 
   constructor(options: ClientOptions | string | readonly string[] = {}) {
     const isEndpoints = typeof options === "string" || Array.isArray(options);
     this.#route = new Route(isEndpoints ? { endpoints: options } : (options as ClientOptions));
+    this.#updates = new Queues(this.#route.timers, this.#route.timeoutMs);
   }
 
   /** A bucket of JSON values, or of those of a `codec`. */
   bucket<T = unknown>(name: string, options: BucketOptions<T> = {}): Bucket<T> {
-    return new Bucket(this.#route, name, options);
+    return new Bucket(this.#route, this.#updates, name, options);
   }
 
   counter(bucket: string, key: string): Counter {
@@ -55,8 +58,8 @@ export class Client {
     return result;
   }
 
-  /** Closes all connections. Idle ones don't keep the process alive anyway. */
+  /** Ends all connections, waits and renewals of locks. An idle client doesn't keep the process alive anyway. */
   close(): void {
-    this.#route.transport.close();
+    this.#route.close();
   }
 }

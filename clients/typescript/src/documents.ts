@@ -1,8 +1,12 @@
 // Typed values as JSON, and collections that arrive in pages.
 
+import { decimalOf, parse, PreciseNumber, tagOf } from "./json.js";
+import { wellFormed } from "./unicode.js";
 import type { Sibling } from "./values.js";
 
-export type Field = string | number | boolean | string[] | { [name: string]: Field };
+/** A number is a bigint or a `PreciseNumber` only if a `number` can't hold it. */
+export type Field = string | number | bigint | PreciseNumber | boolean | string[] | { [name: string]: Field };
+export type NewField = Field | ReadonlySet<string> | ReadonlyMap<string, NewField> | { [name: string]: NewField };
 export type Kind = "set" | "map" | "sorted set";
 
 /** The values of an object in a line of a listing or of the feed. */
@@ -14,12 +18,17 @@ export interface Current {
   paged?: Kind;
 }
 
+const MAX_DECIMALS = 18;
 const ESCAPE = "base64:";
 const RESERVED = ["$min", "$max", "$distinct", "$sketch", "$scores"];
 const BRACKETS = { set: ["[", "]"], "sorted set": ['{"$scores":{', "}}"], map: ["{", "}"] } as const;
 
-export function escape(text: string): string {
-  return text.startsWith(ESCAPE) || RESERVED.includes(text) ? ESCAPE + Buffer.from(text).toString("base64") : text;
+export function escape(text: unknown): string {
+  if (typeof text !== "string") {
+    throw new TypeError(`a value of type ${tagOf(text)} can't be a member or the name of a field: convert it to a string`);
+  }
+  const isPlain = !wellFormed(text).startsWith(ESCAPE) && !RESERVED.includes(text);
+  return isPlain ? text : ESCAPE + Buffer.from(text).toString("base64");
 }
 
 function bytesOf(text: string): Buffer {
@@ -30,15 +39,71 @@ export function unescape(text: string): string {
   return text.startsWith(ESCAPE) ? bytesOf(text).toString() : text;
 }
 
-export function convert(value: Field, text: (text: string) => string): Field {
-  if (Array.isArray(value)) return value.map(text);
-  if (typeof value === "string") return text(value);
-  if (typeof value !== "object") return value;
-  return Object.fromEntries(Object.entries(value).map(([name, field]) => [text(name), convert(field, text)]));
+function unescapeField(value: Field): Field {
+  if (Array.isArray(value)) return value.map(unescape);
+  if (typeof value === "string") return unescape(value);
+  if (typeof value !== "object" || value instanceof PreciseNumber) return value;
+  return Object.fromEntries(Object.entries(value).map(([name, field]) => [unescape(name), unescapeField(field)]));
+}
+
+export function decodeField(document: Buffer): Field | undefined {
+  const value = parse(document.toString()) as Field | null;
+  return value === null ? undefined : unescapeField(value);
+}
+
+/** For a counter, which would drop further decimals. */
+export function encodeNumber(number: number | PreciseNumber): number | bigint | PreciseNumber {
+  if (!Number.isFinite(number.valueOf()) || decimalOf(String(number)).exponent < -MAX_DECIMALS) {
+    const advice = "round it, or store it as text";
+    throw new TypeError(`${String(number)} is not a number with at most ${MAX_DECIMALS} decimals: ${advice}`);
+  }
+  // The shortest text of a large double isn't its exact value.
+  return typeof number === "number" && Math.abs(number) > Number.MAX_SAFE_INTEGER ? BigInt(number) : number;
+}
+
+/** The entries of a `Map` or of an object. */
+export function entriesOf<T>(members: Readonly<Record<string, T>> | ReadonlyMap<string, T>): [string, T][] {
+  const tag = tagOf(members);
+  if (tag === "Map") return [...(members as ReadonlyMap<string, T>)];
+  if (tag === "Object") return Object.entries(members as Record<string, T>);
+  throw new TypeError(`a value of type ${tag} has no named members: pass an object or a Map`);
+}
+
+function isSortedSet(members: string[]): boolean {
+  const bytes = members.map(bytesOf);
+  return bytes.every((member, index) => index === 0 || member.compare(bytes[index - 1] as Buffer) > 0);
+}
+
+function nonEmpty<T>(members: T[]): T[] {
+  if (members.length === 0) throw new TypeError("an empty set or map doesn't exist: remove the field instead");
+  return members;
+}
+
+/** Refuses any value that would be read back as another. */
+export function encodeField(value: unknown): unknown {
+  if (typeof value === "string") return escape(value);
+  if (typeof value === "boolean" || typeof value === "bigint") return value;
+  if (typeof value === "number" || value instanceof PreciseNumber) return encodeNumber(value);
+  const tag = tagOf(value);
+  if (tag === "Object" || tag === "Map") {
+    const fields = entriesOf(value as Record<string, unknown>).filter(([, field]) => field !== undefined);
+    return Object.fromEntries(nonEmpty(fields).map(([name, field]) => [escape(name), encodeField(field)]));
+  }
+  if (tag !== "Array" && tag !== "Set") {
+    throw new TypeError(`a field can't hold a value of type ${tag}: convert it to a string, a number, a Set or an object`);
+  }
+  const members = nonEmpty(Array.from(value as Iterable<unknown>, escape));
+  if (tag === "Array" && !isSortedSet(members)) {
+    throw new TypeError("a list in a map is a set, without order or duplicates: pass a Set, or store it as JSON text");
+  }
+  return members;
 }
 
 /** JSON has no number for an infinite score. */
 export function writeScore(score: number): number | string {
+  if (Number.isNaN(score) || typeof score === "bigint" || typeof score === "object") {
+    throw new TypeError(`${String(score)} can't be a score: use a number that a float holds exactly`);
+  }
   return Number.isFinite(score) ? score : String(score).replace("Infinity", "inf");
 }
 
@@ -53,9 +118,9 @@ export function kindOf(document: Buffer): Kind | undefined {
 
 /** The names in a set, the fields of a map, or the scores of a sorted set by name. */
 export function membersOf(document: Buffer): Set<string> | Record<string, Field> {
+  if (kindOf(document) === "map") return decodeField(document) as Record<string, Field>;
   const value: unknown = JSON.parse(document.toString());
   if (Array.isArray(value)) return new Set(value.map(unescape));
-  if (kindOf(document) === "map") return convert(value as Field, unescape) as Record<string, Field>;
   const scores = Object.entries((value as { $scores: Record<string, number | string> }).$scores);
   return Object.fromEntries(scores.map(([name, score]) => [unescape(name), readScore(score)]));
 }

@@ -31,6 +31,17 @@ export class ConditionFailedError extends RefusedError {
 /** The feed can't continue from this position. Discard your copy, and start without one. */
 export class PositionExpiredError extends RefusedError {}
 
+/** Some writes of a batch have failed. The others were applied. */
+export class BatchError extends StatorError {
+  constructor(
+    message: string,
+    /** By key. Each is refused or indeterminate. */
+    readonly errors: Map<string, StatorError>,
+  ) {
+    super(message);
+  }
+}
+
 /** Somebody else holds the lock. */
 export class LockHeldError extends RefusedError {}
 
@@ -42,3 +53,17 @@ export class SiblingsError extends StatorError {}
 
 /** A stored value doesn't fit the bucket's codec. */
 export class DecodeError extends StatorError {}
+
+/** The request has succeeded, but its total doesn't fit the method's return type. Don't repeat an increment. */
+export class PrecisionError extends StatorError {
+  constructor(
+    message: string,
+    /** The exact total, as a decimal. */
+    readonly total: string,
+  ) {
+    super(message);
+  }
+}
+
+/** The client was closed. */
+export class ClosedError extends StatorError {}

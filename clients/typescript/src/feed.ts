@@ -2,10 +2,12 @@
 
 import { Assembly, type Current, type Field, type Kind, membersOf, unescape } from "./documents.js";
 import { type Route, target } from "./route.js";
-import { keyOf, MAX_SILENCE_MS, stream } from "./stream.js";
+import { keyOf, stream } from "./stream.js";
 import { type Entry, entryOf, type Format } from "./values.js";
 
 const MIN_HEALTHY_MS = 1000;
+/** Nodes send a feed's position at least every 10 s. */
+const MAX_SILENCE_MS = 15_000;
 
 export interface ChangesOptions {
   prefix?: string;
@@ -89,7 +91,7 @@ export function changes<T>(
   { prefix, since, follow = true, signal, members }: Partial<MemberChangesOptions>,
 ): AsyncGenerator<MemberEvent<T>, void> {
   return stream(route, {
-    maxSilenceMs: MAX_SILENCE_MS,
+    maxSilenceMs: () => MAX_SILENCE_MS,
     signal,
     request: () => ({
       method: "GET",

@@ -11,6 +11,11 @@ const END_MARK = "stator-end-mark";
 
 export interface ListOptions {
   prefix?: string;
+  /** The lowest key, in either direction. */
+  start?: string;
+  /** The lowest key that is too high, in either direction. */
+  end?: string;
+  descending?: boolean;
   /** The cursor of an earlier key. */
   after?: string;
   /** Default: all keys. */
@@ -34,13 +39,16 @@ export async function* list(
   route: Route,
   bucket: string,
   query: Query,
-  { prefix = "", after, limit }: ListOptions,
+  { prefix = "", start, end, descending, after, limit }: ListOptions,
 ): AsyncGenerator<ListedLine, void> {
   if (limit === 0) return;
+  const range = { prefix, start, end, order: descending ? "desc" : undefined };
   yield* stream(route, {
+    // Like any read, it leaves a frozen node early, and allows more time after each timeout.
+    maxSilenceMs: (timeouts) => route.timeoutMs * (route.nodes.size > 1 ? Math.min(1, 2 ** timeouts / 4) : 1),
     request: () => ({
       method: "GET",
-      target: target("kv", bucket, { prefix, after: after || undefined, limit, ...query }),
+      target: target("kv", bucket, { ...range, after: after || undefined, limit, ...query }),
       headers: { [END_MARK]: "true" },
     }),
     async *read(lines: AsyncIterable<ListedLine | { end: true }>, onProgress, headers) {

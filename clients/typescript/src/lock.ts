@@ -1,17 +1,22 @@
 // Locks: strong keys that expire unless their holder renews them.
 
-import { setTimeout as sleep } from "node:timers/promises";
-
+import { ttlOf } from "./duration.js";
 import { ConditionFailedError, LockHeldError, LockLostError } from "./errors.js";
 import { pause, type Route, target } from "./route.js";
 import { conditions, idempotencyKey, isStrong, versionOf } from "./strong.js";
 import type { Headers, Request, Response } from "./transport.js";
 
+const DEFAULT_TTL = 30;
+
 export interface LockOptions {
   /** Seconds by which the lock may outlive a dead holder. Default: 30. */
   ttl?: number;
+  /** The same in milliseconds. */
+  ttlMs?: number;
   /** How long to wait for another holder. Default: 0. */
   waitMs?: number;
+  /** Cancels the wait. A request in flight is completed and undone first, so that the lock isn't left taken. */
+  signal?: AbortSignal;
 }
 
 /** A lock that is renewed until its release. */
@@ -20,10 +25,9 @@ export class Lock {
   readonly #bucket: string;
   readonly #key: string;
   readonly #ttl: number;
+  readonly #released = new AbortController();
   #token = 0;
   #heldUntil = 0;
-  #released = false;
-  #renewal: NodeJS.Timeout | undefined;
 
   private constructor(route: Route, bucket: string, key: string, ttl: number) {
     this.#route = route;
@@ -33,18 +37,25 @@ export class Lock {
   }
 
   /** @internal */
-  static async acquire(route: Route, bucket: string, key: string, { ttl = 30, waitMs = 0 }: LockOptions): Promise<Lock> {
+  static async acquire(route: Route, bucket: string, key: string, options: LockOptions): Promise<Lock> {
+    const { waitMs = 0, signal } = options;
     if (!isStrong(bucket)) throw new TypeError(`locks require a strong bucket, such as strong.${bucket}`);
-    const lock = new Lock(route, bucket, key, ttl);
+    const lock = new Lock(route, bucket, key, ttlOf(options) ?? DEFAULT_TTL);
     const deadline = performance.now() + waitMs;
-    for (let attempt = 0; !(await lock.#take()); attempt++) {
+    for (let attempt = 0; ; attempt++) {
+      signal?.throwIfAborted();
+      const isTaken = await lock.#take();
+      // If the release fails, the lease ends by itself.
+      if (isTaken && signal?.aborted) await lock.release().catch(() => undefined);
+      signal?.throwIfAborted();
+      if (isTaken) break;
       if (performance.now() >= deadline) {
         const message = `somebody else holds ${bucket}/${key}: try later, or wait longer`;
         throw new LockHeldError(message, 412, "condition-failed");
       }
-      await sleep(pause(attempt));
+      await route.timers.sleep(pause(attempt), { signal });
     }
-    lock.#scheduleRenewal();
+    void lock.#renew();
     return lock;
   }
 
@@ -55,13 +66,12 @@ export class Lock {
 
   /** Whether no other holder can exist yet, unless somebody deleted the key. */
   get held(): boolean {
-    return !this.#released && performance.now() < this.#heldUntil;
+    return !this.#released.signal.aborted && performance.now() < this.#heldUntil;
   }
 
   /** Frees the lock, or throws `LockLostError`. */
   async release(): Promise<void> {
-    this.#released = true;
-    clearTimeout(this.#renewal);
+    this.#released.abort();
     if (!(await this.#write("DELETE", conditions(this.#token)))) {
       const message = `${this.#bucket}/${this.#key} was lost before its release: another holder may have overlapped`;
       throw new LockLostError(message, 412, "condition-failed");
@@ -91,12 +101,11 @@ export class Lock {
     return response !== undefined;
   }
 
-  #scheduleRenewal(): void {
-    const renew = async (): Promise<void> => {
+  async #renew(): Promise<void> {
+    while (await this.#route.timers.sleep(this.#ttlMs / 3, { signal: this.#released.signal, unref: true })) {
       // After an error, the lease ends by itself unless a later attempt succeeds.
-      if ((await this.#extend().catch(() => true)) && !this.#released) this.#scheduleRenewal();
-    };
-    this.#renewal = setTimeout(() => void renew(), Math.min(this.#ttlMs / 3, 2 ** 31 - 1)).unref();
+      if (!(await this.#extend().catch(() => true))) return;
+    }
   }
 
   /** Returns undefined if the condition doesn't hold. Never queues behind other requests. */

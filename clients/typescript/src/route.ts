@@ -1,8 +1,5 @@
 // Discovery, failover and retries.
 
-import { randomInt } from "node:crypto";
-import { setTimeout as sleep } from "node:timers/promises";
-
 import {
   AccessError,
   ConditionFailedError,
@@ -12,16 +9,23 @@ import {
   type StatorError,
   UnavailableError,
 } from "./errors.js";
+import { Nodes } from "./nodes.js";
 import { Semaphore } from "./semaphore.js";
 import { type ClientOptions, endpoints } from "./settings.js";
+import { Timers } from "./timers.js";
 import { NoResponse, type Request, type Response, Transport } from "./transport.js";
+import { wellFormed } from "./unicode.js";
 
 const DEFAULT_TIMEOUT_MS = 10_000;
 const DISCOVERY_INTERVAL_MS = 30_000;
 const MIN_PAUSE_MS = 20;
 const MAX_PAUSE_MS = 500;
 const MAX_IN_FLIGHT = 64;
+const MAX_PROBE_TIMEOUT_MS = 500;
 const MAX_QUERY = 64_000;
+/** 64 KiB a second. An attempt gets more time for its body. */
+const MIN_UPLOAD_BYTES_PER_MS = 65.536;
+const MEMBERS: Request = { method: "GET", target: "/v1/members" };
 
 export type Query = Record<string, string | number | boolean | undefined>;
 
@@ -32,19 +36,31 @@ interface Problem {
   version?: number;
 }
 
+interface Members {
+  cluster?: string;
+  members: { state: string; http: string }[];
+}
+
+export function percentEncode(value: string | number | boolean): string {
+  return encodeURIComponent(wellFormed(String(value)));
+}
+
+export function encodeQuery(query: Query): string {
+  return Object.entries(query)
+    .flatMap(([name, value]) => (value === undefined ? [] : `${name}=${percentEncode(value)}`))
+    .join("&");
+}
+
 export function target(resource: string, bucket: string, query: Query): string {
   if (["", ".", ".."].includes(bucket)) {
     throw new TypeError(`"${bucket}" can't be the name of a bucket in a URL: choose another`);
   }
   if ("key" in query && (query.key ?? "") === "") throw new TypeError("a key must not be empty");
-  const parameters = Object.entries(query).flatMap(([name, value]) =>
-    value === undefined ? [] : `${name}=${encodeURIComponent(value)}`,
-  );
-  const text = parameters.join("&");
+  const text = encodeQuery(query);
   if (text.length > MAX_QUERY) {
     throw new TypeError(`the key is too long for a URL: use at most ${MAX_QUERY} characters after percent-encoding`);
   }
-  return `/v1/${resource}/${encodeURIComponent(bucket)}?${text}`;
+  return `/v1/${resource}/${percentEncode(bucket)}?${text}`;
 }
 
 /** Exponential backoff with jitter, in milliseconds. */
@@ -80,111 +96,186 @@ export function failure(node: string, result: Response | NoResponse, isWrite = f
   return status === 410 ? new PositionExpiredError(...details) : new RefusedError(...details);
 }
 
-function isAnswer({ method }: Request, { status, headers }: Response): boolean {
+export function isAnswer({ method }: Request, { status, headers }: Response): boolean {
   // A proxy's 404 doesn't mean that the key is missing.
   if (!("stator-request-id" in headers)) return false;
   return (status >= 200 && status < 300) || (method === "GET" && (status === 300 || status === 404));
 }
 
-function shuffled(nodes: Iterable<string>): string[] {
-  const result: string[] = [];
-  for (const node of nodes) result.splice(randomInt(result.length + 1), 0, node);
-  return result;
+function clusterOf({ body }: Response): string | undefined {
+  try {
+    return (JSON.parse(body.toString()) as Members).cluster;
+  } catch {
+    return undefined;
+  }
 }
 
-/** The known nodes. Requests go to the same one until it fails. */
+/** Finds the nodes of a cluster, and sends requests to them. */
 export class Route {
   readonly timeoutMs: number;
+  readonly regionConfirms: ClientOptions["regionConfirms"];
+  readonly nodes: Nodes;
   readonly transport: Transport;
-  readonly #seeds: string[];
+  readonly timers = new Timers();
+  /** Excess operations wait here, before their timeout starts. */
+  readonly inFlight = new Semaphore(MAX_IN_FLIGHT);
   readonly #scheme: string;
-  readonly #regionConfirms: ClientOptions["regionConfirms"];
-  readonly #inFlight = new Semaphore(MAX_IN_FLIGHT);
-  #nodes: string[];
+  #cluster: string | undefined;
   #nextDiscovery: number;
 
   constructor(options: ClientOptions) {
     this.timeoutMs = options.timeoutMs ?? DEFAULT_TIMEOUT_MS;
     if (!(this.timeoutMs > 0 && this.timeoutMs < 2 ** 31)) throw new RangeError("timeoutMs must be between 0 and 2^31");
-    this.#seeds = endpoints(options);
-    this.#regionConfirms = options.regionConfirms;
-    this.#nodes = shuffled(this.#seeds);
-    this.#scheme = new URL(this.node).protocol;
+    this.regionConfirms = options.regionConfirms;
+    this.nodes = new Nodes(endpoints(options), { areMembers: options.discover === false });
+    this.#scheme = new URL(this.nodes.choose()).protocol;
     this.#nextDiscovery = options.discover === false ? Infinity : 0;
     this.transport = new Transport(options, this.#scheme === "https:");
   }
 
-  get node(): string {
-    return this.#nodes[0] as string;
-  }
-
-  leave(node: string): void {
-    if (this.node === node) this.#nodes = [...this.#nodes.slice(1), node];
-  }
-
   /** Refreshes the list of members if that is due. */
   async discover(timeoutMs = this.timeoutMs / 4): Promise<void> {
-    if (performance.now() < this.#nextDiscovery) return;
-    this.#nextDiscovery = performance.now() + DISCOVERY_INTERVAL_MS;
-    const node = this.node;
-    const result = await this.transport.exchange(node, { method: "GET", target: "/v1/members" }, timeoutMs);
+    const now = performance.now();
+    if (now < this.#nextDiscovery) return;
+    this.#nextDiscovery = now + DISCOVERY_INTERVAL_MS;
+    const node = this.nodes.choose();
+    const result = await this.transport.exchange(node, MEMBERS, timeoutMs);
     if (result instanceof NoResponse || result.status >= 500) {
       this.#nextDiscovery = 0;
-      this.leave(node);
+      this.nodes.failed(node, performance.now());
       return;
     }
-    let found: string[];
     try {
-      const { members } = JSON.parse(result.body.toString()) as { members: { state: string; http: string }[] };
+      const { cluster, members } = JSON.parse(result.body.toString()) as Members;
       const serving = members.filter(({ state }) => state !== "joining" && state !== "removed");
-      found = serving.map(({ http }) => new URL(`${this.#scheme}//${http}`).origin);
+      const found = serving.map(({ http }) => new URL(`${this.#scheme}//${http}`).origin);
+      this.nodes.setMembers(found, now);
+      this.#cluster = cluster;
     } catch {
-      return; // The request that follows reports the cause.
+      // The request that follows reports the cause.
     }
-    const kept = this.#nodes.filter((known) => found.includes(known) || this.#seeds.includes(known));
-    this.#nodes = [...new Set([...kept, ...shuffled(found)])];
+  }
+
+  /** Lets a new or failed node get requests again if it responds. */
+  async probeDueNode(timeoutMs = this.timeoutMs / 4): Promise<void> {
+    const node = this.nodes.claimProbe(performance.now());
+    if (node === undefined) return;
+    const result = await this.transport.exchange(node, MEMBERS, Math.min(timeoutMs, MAX_PROBE_TIMEOUT_MS));
+    if (result instanceof NoResponse || result.status >= 500) return;
+    const cluster = clusterOf(result);
+    // Through a tunnel, a member's address such as 127.0.0.1:7411 may lead to another cluster.
+    if (this.#cluster && cluster && cluster !== this.#cluster) this.nodes.forget(node);
+    else if ("stator-request-id" in result.headers) this.nodes.passedProbe(node);
   }
 
   /** Sends a request once it is its turn. Its timeout starts then. */
   send(request: Request): Promise<Response> {
-    return this.#inFlight.run(() => this.sendNow(request));
+    return this.inFlight.run(() => this.sendNow(request));
   }
 
   /** Tries the nodes in turn until one decides, a retry is unsafe, or the time is over. */
   async sendNow(request: Request, timeoutMs = this.timeoutMs): Promise<Response> {
     const isOrdinary = request.target.startsWith("/v1/kv/") && !request.target.startsWith("/v1/kv/strong.");
-    if (this.#regionConfirms !== undefined && request.method !== "GET" && isOrdinary) {
-      request = { ...request, target: `${request.target}&region_confirms=${encodeURIComponent(this.#regionConfirms)}` };
+    if (this.regionConfirms !== undefined && request.method !== "GET" && isOrdinary) {
+      request = { ...request, target: `${request.target}&region_confirms=${percentEncode(this.regionConfirms)}` };
     }
-    const deadline = performance.now() + timeoutMs;
-    // A frozen node keeps its connections open, so one attempt gets only a share of the time.
-    let share = timeoutMs / 4;
-    // An attempt with less time would only turn a clear refusal into doubt.
-    const shortest = timeoutMs / 10;
+    const attempts = new Attempts(this, timeoutMs);
     let doubt: StatorError | undefined;
-    const silent = new Set<string>();
-    for (let attempt = 0; ; attempt++) {
-      // A silent node misses its next turn: each other node may need a failed attempt to notice it too.
-      while (silent.delete(this.node)) this.leave(this.node);
-      await this.discover(timeoutMs / 4);
-      const node = this.node;
-      const left = Math.max(deadline - performance.now(), shortest);
-      const result = await this.transport.exchange(node, request, this.#nodes.length > 1 ? Math.min(share, left) : left);
-      if (!(result instanceof NoResponse) && isAnswer(request, result)) return result;
-      const error = failure(node, result, request.method !== "GET");
+    for (;;) {
+      const result = await attempts.send(request);
+      if (!(result instanceof NoResponse) && isAnswer(request, result)) {
+        attempts.report({ hasFailed: false });
+        return result;
+      }
+      const error = failure(attempts.node, result, request.method !== "GET");
       // The idempotency key would have revealed an earlier success.
       if (error instanceof ConditionFailedError) throw error;
       if (error instanceof IndeterminateError) doubt = error;
       else if (!(error instanceof UnavailableError)) throw doubt ?? error;
-      this.leave(node);
-      if (result instanceof NoResponse && result.timedOut) {
-        silent.add(node);
-        share *= 1.5;
-      }
-      const wait = pause(Math.floor(attempt / this.#nodes.length));
+      attempts.report({ hasFailed: true });
       // A later refusal says nothing about the attempt in doubt.
-      if ((doubt && request.atMostOnce) || performance.now() + wait + shortest >= deadline) throw doubt ?? error;
-      await sleep(wait);
+      if ((doubt && request.atMostOnce) || !(await attempts.backOff())) {
+        if (!doubt) this.transport.checkOpen();
+        throw doubt ?? error;
+      }
     }
+  }
+
+  close(): void {
+    this.transport.close();
+    this.timers.close();
+  }
+}
+
+/** Shares the timeout of one operation among the nodes. */
+export class Attempts {
+  /** That of the last attempt. */
+  node = "";
+  readonly #route: Route;
+  readonly #timeoutMs: number;
+  readonly #deadline: number;
+  /** An attempt with less time would only turn a clear refusal into doubt. */
+  readonly #shortestMs: number;
+  readonly #turns = new Map<string, number>();
+  /** A frozen node keeps its connections open, so one attempt gets only a share of the time. */
+  #shareMs: number;
+  #count = 0;
+  #hadResponse = false;
+
+  constructor(route: Route, timeoutMs = route.timeoutMs) {
+    this.#route = route;
+    this.#timeoutMs = timeoutMs;
+    this.#deadline = performance.now() + timeoutMs;
+    this.#shortestMs = timeoutMs / 10;
+    this.#shareMs = timeoutMs / 4;
+  }
+
+  async send(request: Request): Promise<Response | NoResponse> {
+    const turnsOf = (node: string): number => this.#turns.get(node) ?? 0;
+    await this.#route.discover(this.#timeoutMs / 4);
+    if (this.#count === 0) await this.#route.probeDueNode(this.#timeoutMs / 4);
+    this.node = this.#route.nodes.choose(turnsOf);
+    const result = await this.#exchange(request);
+    const wasSilent = result instanceof NoResponse && result.timedOut;
+    this.#count++;
+    this.#hadResponse = !(result instanceof NoResponse);
+    // A silent node misses its next turn: each other node may need a failed attempt to notice it too.
+    this.#turns.set(this.node, turnsOf(this.node) + (wasSilent ? 2 : 1));
+    if (wasSilent) this.#shareMs *= 1.5;
+    return result;
+  }
+
+  report({ hasFailed }: { hasFailed: boolean }): void {
+    if (hasFailed) this.#route.nodes.failed(this.node, performance.now());
+    else this.#route.nodes.succeeded(this.node);
+  }
+
+  /** Waits for the next attempt. Returns false if no time is left for one, or the client is closed. */
+  async backOff(): Promise<boolean> {
+    const { nodes, timers } = this.#route;
+    const now = performance.now();
+    const maxWaitMs = this.#deadline - this.#shortestMs - now;
+    const pauseMs = pause(Math.floor((this.#count - 1) / nodes.size));
+    if (pauseMs >= maxWaitMs) return false;
+    // Moving on from a dead node adds no load to the cluster, so it is free.
+    const isFree = !this.#hadResponse && this.#count < nodes.size;
+    const budgetWaitMs = isFree ? 0 : nodes.reserveRetry(now, maxWaitMs);
+    return budgetWaitMs !== undefined && timers.sleep(Math.max(pauseMs, budgetWaitMs));
+  }
+
+  async #exchange(request: Request): Promise<Response | NoResponse> {
+    const { nodes, transport } = this.#route;
+    const shareMs = nodes.size > 1 ? this.#shareMs : Infinity;
+    const uploadMs = Buffer.byteLength(request.body ?? "") / MIN_UPLOAD_BYTES_PER_MS;
+    if (uploadMs > shareMs) {
+      // A slow upload looks like a frozen node, and may take all the time. So rule that out first.
+      const probe = await transport.exchange(this.node, MEMBERS, this.#limit(shareMs));
+      if (probe instanceof NoResponse) return new NoResponse(probe.message, false, probe.timedOut);
+    }
+    return transport.exchange(this.node, request, this.#limit(shareMs + uploadMs));
+  }
+
+  #limit(timeoutMs: number): number {
+    return Math.min(timeoutMs, Math.max(this.#deadline - performance.now(), this.#shortestMs));
   }
 }

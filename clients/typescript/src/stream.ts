@@ -1,14 +1,10 @@
 // Responses that arrive as lines of JSON, and when to reconnect.
 
 import { unescape } from "node:querystring";
-import { setTimeout as sleep } from "node:timers/promises";
 
-import { type StatorError, UnavailableError } from "./errors.js";
+import { IndeterminateError, type StatorError, UnavailableError } from "./errors.js";
 import { failure, pause, type Route } from "./route.js";
 import { NoResponse, type Request, type Response } from "./transport.js";
-
-/** Nodes send a feed's position at least every 10 s. */
-export const MAX_SILENCE_MS = 15_000;
 
 export interface Reader<L, T> {
   /** The request that continues the stream. */
@@ -16,7 +12,8 @@ export interface Reader<L, T> {
   /** Reads one response, and returns whether the stream is complete. Progress renews the time for retries. */
   read(lines: AsyncIterable<L>, onProgress: () => void, headers: Response["headers"]): AsyncGenerator<T, boolean>;
   error?(node: string, result: Response | NoResponse): StatorError;
-  maxSilenceMs?: number;
+  /** How long the node may be silent, given the number of timeouts so far. Default: the client's timeout. */
+  maxSilenceMs?(timeouts: number): number;
   signal?: AbortSignal;
 }
 
@@ -52,27 +49,37 @@ async function* lines<L>(chunks: AsyncIterable<Buffer>): AsyncGenerator<L> {
 
 /** Moves on to the next node after a failure, unless that won't help or nothing has helped for the client's timeout. */
 export async function* stream<L, T>(route: Route, reader: Reader<L, T>): AsyncGenerator<T, void> {
-  const { maxSilenceMs = Math.max(MAX_SILENCE_MS, route.timeoutMs), signal } = reader;
-  let failures = 0;
-  let deadline = 0;
-  for (;;) {
+  const { nodes, timers, transport } = route;
+  const { signal } = reader;
+  let [node, failures, timeouts, deadline] = ["", 0, 0, 0];
+  while (!signal?.aborted) {
     await route.discover();
-    const node = route.node;
+    if (failures === 0) await route.probeDueNode();
+    node = nodes.choose((other) => Number(other === node));
     let result: Response | NoResponse = new NoResponse("the response has ended early");
     try {
-      const response = await route.transport.open(node, reader.request(), maxSilenceMs, signal);
-      if (response.status !== 200) result = await response.read();
-      else if (yield* reader.read(lines(response.chunks), () => (failures = 0), response.headers)) return;
+      const maxSilenceMs = reader.maxSilenceMs?.(timeouts) ?? route.timeoutMs;
+      const response = await transport.open(node, reader.request(), maxSilenceMs, signal);
+      if (response.status === 200) {
+        nodes.succeeded(node);
+        if (yield* reader.read(lines(response.chunks), () => (failures = 0), response.headers)) return;
+      } else {
+        result = await response.read();
+      }
     } catch (error) {
       if (error instanceof Interruption) result = error.response;
       else if (error instanceof NoResponse) result = error;
       else throw error;
     }
     if (signal?.aborted) return;
-    if (failures === 0) deadline = performance.now() + route.timeoutMs;
+    if (result instanceof NoResponse && result.timedOut) timeouts++;
+    const now = performance.now();
+    if (failures === 0) deadline = now + route.timeoutMs;
     const error = reader.error?.(node, result) ?? failure(node, result);
-    route.leave(node);
-    if (!(error instanceof UnavailableError) || performance.now() >= deadline) throw error;
-    await sleep(pause(++failures));
+    if (error instanceof UnavailableError || error instanceof IndeterminateError) nodes.failed(node, now);
+    if (!(error instanceof UnavailableError) || now >= deadline) throw error;
+    const budgetWaitMs = nodes.reserveRetry(now, deadline - now);
+    if (budgetWaitMs === undefined) throw error;
+    await timers.sleep(Math.max(budgetWaitMs, pause(++failures)), { signal });
   }
 }

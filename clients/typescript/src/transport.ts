@@ -2,8 +2,16 @@
 
 import http from "node:http";
 import https from "node:https";
+import type { Socket } from "node:net";
 
+import { ClosedError } from "./errors.js";
 import { type ClientOptions, credentials, secureContext } from "./settings.js";
+
+/** Nodes close a connection after 60 s. */
+const MAX_IDLE_MS = 20_000;
+/** As in the nodes. The default is too small for an object's metadata, or for a cursor with a long member. */
+const MAX_HEADER_BYTES = 128 << 10;
+const UPLOAD_CHUNK_BYTES = 64 << 10;
 
 export type Headers = Record<string, string>;
 
@@ -39,36 +47,78 @@ export interface Stream {
   read(): Promise<Response>;
 }
 
+/** Sends a large body in chunks, since only their completion shows that the upload is making progress. */
+function upload(outgoing: http.ClientRequest, body: Request["body"], onProgress: () => void): void {
+  if (body === undefined || body.length <= UPLOAD_CHUNK_BYTES) {
+    outgoing.end(body);
+    return;
+  }
+  const bytes = typeof body === "string" ? Buffer.from(body) : body;
+  const writeFrom = (start: number): void => {
+    const end = start + UPLOAD_CHUNK_BYTES;
+    if (end >= bytes.length) {
+      outgoing.end(bytes.subarray(start));
+      return;
+    }
+    outgoing.write(bytes.subarray(start, end), (error) => {
+      if (error || outgoing.destroyed) return;
+      onProgress();
+      writeFrom(end);
+    });
+  };
+  outgoing.setHeader("content-length", bytes.length);
+  writeFrom(0);
+}
+
 export class Transport {
   readonly #agent: http.Agent;
   readonly #credentials: Headers;
   readonly #protocol: typeof http | typeof https;
+  /** When each socket's last request began. Its end is no guide, since a blocked event loop notices that late. */
+  readonly #lastUsed = new WeakMap<Socket, number>();
   #closed = false;
 
   constructor(options: ClientOptions, encrypted: boolean) {
     this.#protocol = encrypted ? https : http;
-    this.#agent = new this.#protocol.Agent({ keepAlive: true, ...(encrypted && { secureContext: secureContext(options) }) });
+    const tls = encrypted && { secureContext: secureContext(options) };
+    this.#agent = new this.#protocol.Agent({ keepAlive: true, timeout: MAX_IDLE_MS, ...tls });
     this.#credentials = credentials(options);
   }
 
   /** Sends a request. It and its stream throw `NoResponse` if the node fails or is silent for `timeoutMs`. */
-  open(node: string, request: Request, timeoutMs: number, signal?: AbortSignal): Promise<Stream> {
-    if (this.#closed) throw new Error("the client is closed");
-    const headers = { ...this.#credentials, ...request.headers };
-    const options = { method: request.method, headers, agent: this.#agent, signal };
-    const outgoing = this.#protocol.request(node + request.target, options);
+  async open(node: string, request: Request, timeoutMs: number, signal?: AbortSignal): Promise<Stream> {
+    for (;;) {
+      const stream = await this.#openUnlessStale(node, request, timeoutMs, signal);
+      if (stream) return stream;
+    }
+  }
+
+  /** Returns undefined, without having sent anything, if the pool's socket was idle for so long that it may be closed. */
+  async #openUnlessStale(
+    node: string,
+    request: Request,
+    timeoutMs: number,
+    signal?: AbortSignal,
+  ): Promise<Stream | undefined> {
+    this.checkOpen();
+    const options = { method: request.method, agent: this.#agent, maxHeaderSize: MAX_HEADER_BYTES, signal };
+    const outgoing = this.#protocol.request(node + request.target, {
+      ...options,
+      headers: { ...this.#credentials, ...request.headers },
+    });
     let connected = false;
     let timedOut = false;
-    outgoing.once("socket", (socket) => {
-      if (outgoing.reusedSocket) connected = true;
-      else socket.once(this.#protocol === https ? "secureConnect" : "connect", () => (connected = true));
-    });
+    let timer: NodeJS.Timeout | undefined;
 
     // Only waiting for the node is timed, so a slow consumer doesn't break its stream.
     async function timed<T>(waiting: Promise<T>): Promise<T> {
-      const timer = setTimeout(() => {
-        timedOut = true;
-        outgoing.destroy();
+      let expiry: NodeJS.Immediate | undefined;
+      timer = setTimeout(() => {
+        // If the event loop was blocked, the response may be there already.
+        expiry = setImmediate(() => {
+          timedOut = true;
+          outgoing.destroy();
+        });
       }, timeoutMs);
       try {
         return await waiting;
@@ -76,6 +126,8 @@ export class Transport {
         throw new NoResponse(timedOut ? "timed out" : String(error), connected, timedOut);
       } finally {
         clearTimeout(timer);
+        clearImmediate(expiry);
+        timer = undefined;
       }
     }
 
@@ -85,22 +137,37 @@ export class Transport {
         for (let next = await timed(chunks.next()); !next.done; next = await timed(chunks.next())) yield next.value;
       } finally {
         await chunks.return?.();
+        // A node may refuse a body before it has all of it.
+        if (!outgoing.writableEnded) outgoing.destroy();
       }
     }
 
-    const head = new Promise<http.IncomingMessage>((resolve, reject) => {
-      outgoing.on("response", resolve).on("error", reject).end(request.body);
+    const head = new Promise<http.IncomingMessage | undefined>((resolve, reject) => {
+      outgoing.on("response", resolve).on("error", reject);
+      outgoing.once("socket", (socket) => {
+        // Unlike the monotonic clock, this one also advances while the machine is suspended.
+        const now = Date.now();
+        if (Math.abs(now - (this.#lastUsed.get(socket) ?? now)) > MAX_IDLE_MS) {
+          resolve(undefined);
+          outgoing.destroy();
+          return;
+        }
+        this.#lastUsed.set(socket, now);
+        if (outgoing.reusedSocket) connected = true;
+        else socket.once(this.#protocol === https ? "secureConnect" : "connect", () => (connected = true));
+        upload(outgoing, request.body, () => timer?.refresh());
+      });
     });
-    return timed(head).then((incoming) => {
-      const [status, chunks] = [incoming.statusCode ?? 0, receive(incoming)];
-      const headers = incoming.headers as Partial<Headers>;
-      async function read(): Promise<Response> {
-        const body = [];
-        for await (const chunk of chunks) body.push(chunk);
-        return { status, headers, body: Buffer.concat(body) };
-      }
-      return { status, headers, chunks, read };
-    });
+    const incoming = await timed(head);
+    if (!incoming) return undefined;
+    const [status, chunks] = [incoming.statusCode ?? 0, receive(incoming)];
+    const headers = incoming.headers as Partial<Headers>;
+    async function read(): Promise<Response> {
+      const body = [];
+      for await (const chunk of chunks) body.push(chunk);
+      return { status, headers, body: Buffer.concat(body) };
+    }
+    return { status, headers, chunks, read };
   }
 
   async exchange(node: string, request: Request, timeoutMs: number): Promise<Response | NoResponse> {
@@ -110,6 +177,10 @@ export class Transport {
       if (error instanceof NoResponse) return error;
       throw error;
     }
+  }
+
+  checkOpen(): void {
+    if (this.#closed) throw new ClosedError("the client is closed: create a new one");
   }
 
   close(): void {

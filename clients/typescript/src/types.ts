@@ -2,8 +2,24 @@
 
 import { randomUUID } from "node:crypto";
 
-import { convert, escape, type Field, type Kind, kindOf, membersOf, readScore, unescape, writeScore } from "./documents.js";
-import { RefusedError } from "./errors.js";
+import {
+  decodeField,
+  encodeField,
+  encodeNumber,
+  entriesOf,
+  escape,
+  type Field,
+  type Kind,
+  kindOf,
+  membersOf,
+  type NewField,
+  readScore,
+  unescape,
+  writeScore,
+} from "./documents.js";
+import { ttlOf } from "./duration.js";
+import { PrecisionError, RefusedError } from "./errors.js";
+import { PreciseNumber, stringify } from "./json.js";
 import { type Query, type Route, target } from "./route.js";
 import { Semaphore } from "./semaphore.js";
 import { idempotencyKey, isStrong } from "./strong.js";
@@ -21,12 +37,17 @@ export interface PageOptions {
   after?: string;
 }
 
-export interface ScoreOptions extends PageOptions {
+export interface ScoreRange {
   min?: number;
   max?: number;
   excludeMin?: boolean;
   excludeMax?: boolean;
+}
+
+export interface ScoreOptions extends PageOptions, ScoreRange {
   descending?: boolean;
+  /** The number of members to skip. */
+  offset?: number;
 }
 
 /** Each needs a writer id, of which a counter remembers 1,000. */
@@ -36,26 +57,44 @@ const MAX_IDLE_COUNTERS = 10_000;
 const MAX_WRITER_IDLE_MS = 300_000;
 const DEFAULT_PAGE = 100;
 
-function parse(body: Buffer): Field | undefined {
-  const value = JSON.parse(body.toString()) as Field | null;
-  return value === null ? undefined : convert(value, unescape);
+type Total = number | bigint | PreciseNumber;
+
+function isTotal(value: Field | undefined): value is Total {
+  return typeof value === "number" || typeof value === "bigint" || value instanceof PreciseNumber;
 }
 
-function checkAmount(amount: number): void {
-  if (!Number.isSafeInteger(amount)) {
-    throw new TypeError("an increment must be a whole number: count in a smaller unit, such as cents");
-  }
+function checkAmount(amount: number | bigint): void {
+  if (typeof amount === "bigint" || Number.isSafeInteger(amount)) return;
+  if (Number.isInteger(amount)) throw new TypeError("an increment beyond 2^53 may be rounded already: pass a bigint");
+  throw new TypeError("an increment must be a whole number: count in a smaller unit, such as cents");
+}
+
+function toNumber(total: Total, advice: string): number {
+  if (Math.abs(Number(total)) <= Number.MAX_SAFE_INTEGER) return Number(total);
+  throw new PrecisionError(`the total ${String(total)} is too large for a number: ${advice}`, String(total));
+}
+
+function toBigInt(total: Total, advice: string): bigint {
+  if (typeof total === "bigint" || Number.isInteger(total)) return BigInt(total as number | bigint);
+  throw new PrecisionError(`the total ${String(total)} is not a whole number: ${advice}`, String(total));
+}
+
+/** The total after an increment, in the type of its amount. */
+function totalAfter(amount: number | bigint, field: Field | undefined): number | bigint {
+  const total = isTotal(field) ? field : 0;
+  if (typeof amount === "bigint") return toBigInt(total, "the increment was applied, but pass a number next time");
+  return toNumber(total, "the increment was applied, but pass a bigint next time");
 }
 
 /** The sum of one writer's increments. Nodes count it once, however often it is sent. */
 interface Tally {
   writer: string;
   sequence: number;
-  total: number;
+  total: bigint;
   since: number;
 }
 
-function firstTally(amount: number): Tally {
+function firstTally(amount: bigint): Tally {
   return { writer: randomUUID(), sequence: 1, total: amount, since: Date.now() };
 }
 
@@ -64,12 +103,12 @@ export class Writers {
   readonly #idle = new Map<string, Tally[]>();
   readonly #inFlight = new Semaphore(MAX_INCREMENTS_IN_FLIGHT);
 
-  add<T>(names: string[], amount: number, send: (update: object) => Promise<T>): Promise<T> {
+  add<T>(names: string[], amount: bigint, send: (update: object) => Promise<T>): Promise<T> {
     const counter = JSON.stringify(names);
     return this.#inFlight.run(async () => {
       const now = Date.now();
       const last = this.#idle.get(counter)?.pop();
-      const isUsable = last && now - last.since <= MAX_WRITER_IDLE_MS && Number.isSafeInteger(last.total + amount);
+      const isUsable = last && now - last.since <= MAX_WRITER_IDLE_MS && Number.isSafeInteger(Number(last.total + amount));
       const tally = isUsable ? { ...last, sequence: last.sequence + 1, total: last.total + amount } : firstTally(amount);
       // After an error the total is in doubt, so the writer is dropped.
       const result = await send({ tally });
@@ -103,9 +142,11 @@ abstract class Typed {
     await this.route.send({ method: "DELETE", target: this.target(), atMostOnce: true });
   }
 
-  /** Lets the existing object expire in `ttl` seconds. */
-  async expire(ttl: number): Promise<void> {
-    await this.route.send({ method: "POST", target: this.target({ renew: ttl }) });
+  /** Lets the existing object expire in `ttl` seconds, or in `ttlMs` milliseconds. */
+  async expire(ttl: number | { ttlMs: number }): Promise<void> {
+    const renew = ttlOf(typeof ttl === "object" ? ttl : { ttl });
+    if (renew === undefined) throw new TypeError("the time to live is missing: pass seconds, or { ttlMs }");
+    await this.route.send({ method: "POST", target: this.target({ renew }) });
   }
 
   /** @internal */
@@ -119,7 +160,7 @@ abstract class Typed {
     const { status, headers, body } = await this.route.send({ method: "GET", target: path });
     if (status === 404) return undefined;
     const isTyped = headers["content-type"] === "application/vnd.stator+json" || /^-?\d+$/.test(body.toString());
-    const value = status === 200 && isTyped ? parse(body) : undefined;
+    const value = status === 200 && isTyped ? decodeField(body) : undefined;
     if (value !== undefined && isExpected(value)) return value;
     throw this.wrongType(kind);
   }
@@ -144,29 +185,42 @@ abstract class Typed {
       method: "POST",
       target: this.target(),
       headers: { "content-type": "application/json" },
-      body: JSON.stringify(update),
+      body: stringify(update),
       // Strong buckets promise atomic updates, and these have no id there.
       atMostOnce: atMostOnce || isStrong(this.bucket),
     });
-    return parse(body);
+    return decodeField(body);
   }
 }
 
 /** A number whose concurrent increments all count. */
 export class Counter extends Typed {
-  /** The total; 0 if the counter doesn't exist. */
+  /** The total; 0 if the counter doesn't exist. Throws `PrecisionError` beyond 2^53. */
   async get(): Promise<number> {
-    return Number((await this.read("counter", (value) => typeof value === "number")) ?? 0);
+    return toNumber(await this.#total(), "use getBigInt");
+  }
+
+  /** Like `get`, for a total of any size. */
+  async getBigInt(): Promise<bigint> {
+    return toBigInt(await this.#total(), "use get");
   }
 
   /** Adds exactly once. Returns the total that one replica knows, which is exact only in a strong bucket. */
-  async add(amount = 1): Promise<number> {
+  add(amount: bigint): Promise<bigint>;
+  add(amount?: number): Promise<number>;
+  async add(amount: number | bigint = 1): Promise<number | bigint> {
     checkAmount(amount);
     if (!isStrong(this.bucket)) {
-      return Number((await this.writers.add([this.bucket, this.key], amount, (update) => this.post(update))) ?? 0);
+      const names = [this.bucket, this.key];
+      return totalAfter(amount, await this.writers.add(names, BigInt(amount), (update) => this.post(update)));
     }
-    const path = this.target({ add: amount });
-    return Number((await this.route.send({ method: "POST", target: path, headers: idempotencyKey() })).body.toString());
+    const path = this.target({ add: String(amount) });
+    const { body } = await this.route.send({ method: "POST", target: path, headers: idempotencyKey() });
+    return totalAfter(amount, decodeField(body));
+  }
+
+  async #total(): Promise<Total> {
+    return ((await this.read("counter", isTotal)) ?? 0) as Total;
   }
 }
 
@@ -198,7 +252,11 @@ export class StatorSet extends Typed {
 }
 
 function isMap(value: Field | undefined): value is Record<string, Field> {
-  return typeof value === "object" && !Array.isArray(value);
+  return typeof value === "object" && !Array.isArray(value) && !isTotal(value);
+}
+
+function fieldOf(fields: Field | undefined, name: string): Field | undefined {
+  return isMap(fields) && Object.hasOwn(fields, name) ? fields[name] : undefined;
 }
 
 /** Named fields, each of which merges by its own type. */
@@ -219,8 +277,8 @@ export class StatorMap extends Typed {
   }
 
   /** Replaces these fields, and keeps the others. */
-  async set(fields: Record<string, Field>): Promise<void> {
-    await this.#update(Object.entries(fields).map(([name, value]) => [name, { set: convert(value, escape) }]));
+  async set(fields: Record<string, NewField> | ReadonlyMap<string, NewField>): Promise<void> {
+    await this.#update(entriesOf(fields).map(([name, value]) => [name, { set: encodeField(value) }]));
   }
 
   async remove(...names: string[]): Promise<void> {
@@ -228,16 +286,18 @@ export class StatorMap extends Typed {
   }
 
   /** Adds to a field, never twice, and returns the total that one replica knows. */
-  async add(name: string, amount = 1): Promise<number> {
+  add(name: string, amount: bigint): Promise<bigint>;
+  add(name: string, amount?: number): Promise<number>;
+  async add(name: string, amount: number | bigint = 1): Promise<number | bigint> {
     checkAmount(amount);
-    const send = async (update: object, atMostOnce: boolean): Promise<number> => {
+    const send = async (update: object, atMostOnce: boolean): Promise<number | bigint> => {
       const fields = await this.post({ fields: { [escape(name)]: update } }, { atMostOnce });
-      return isMap(fields) ? Number(fields[name] ?? 0) : 0;
+      return totalAfter(amount, fieldOf(fields, name));
     };
     if (!isStrong(this.bucket)) {
       try {
         // A deleted or expired map forgets its ids, so a running tally would bring its old total back.
-        return await send({ tally: firstTally(amount) }, false);
+        return await send({ tally: firstTally(BigInt(amount)) }, false);
       } catch (error) {
         if (!(error instanceof RefusedError && error.code === "too-many-entries")) throw error;
       }
@@ -255,14 +315,18 @@ function bound(score: number | undefined, isExcluded = false): string | undefine
   return score === undefined ? undefined : `${isExcluded ? "(" : ""}${writeScore(score)}`;
 }
 
+function bounds({ min, max, excludeMin, excludeMax }: ScoreRange): Query {
+  return { min: bound(min, excludeMin), max: bound(max, excludeMax) };
+}
+
 /** Strings that are ordered by their scores. */
 export class SortedSet extends Typed {
   /** Up to `limit` members with their scores from `min` to `max`, ordered by score and then by name. */
   async byScore(options: ScoreOptions = {}): Promise<Page<[member: string, score: number][]>> {
     const path = this.target({
       order: options.descending ? "desc" : "asc",
-      min: bound(options.min, options.excludeMin),
-      max: bound(options.max, options.excludeMax),
+      ...bounds(options),
+      offset: options.offset || undefined,
       limit: options.limit ?? DEFAULT_PAGE,
       after: options.after || undefined,
     });
@@ -271,14 +335,43 @@ export class SortedSet extends Typed {
     return { members: found.map(({ member, score }) => [unescape(member), readScore(score)]), next: headers["stator-next"] };
   }
 
+  /** The number of members with a score from `min` to `max`. */
+  async count(range: ScoreRange = {}): Promise<number> {
+    const path = this.target({ count: true, ...bounds(range) });
+    const { status, body } = await this.route.send({ method: "GET", target: path });
+    return status === 404 ? 0 : Number(body.toString());
+  }
+
+  /** The member's position, counted from 0; undefined if it is missing. */
+  async rank(member: string, { descending = false }: { descending?: boolean } = {}): Promise<number | undefined> {
+    const path = this.target({ rank: escape(member), order: descending ? "desc" : "asc" });
+    const { status, body } = await this.route.send({ method: "GET", target: path });
+    return status === 404 ? undefined : (JSON.parse(body.toString()) as { rank: number }).rank;
+  }
+
+  /** The member's score; undefined if it is missing. */
+  async score(member: string): Promise<number | undefined> {
+    const isScore = (value: Field): boolean => typeof value === "string" && value !== "" && !Number.isNaN(readScore(value));
+    const score = (await this.read("sorted set", isScore, member)) as string | undefined;
+    return score === undefined ? undefined : readScore(score);
+  }
+
+  /** Adds to a score, never twice, and returns the score that one replica knows. */
+  async add(member: string, amount = 1): Promise<number> {
+    // Increments of scores have no id.
+    const result = await this.post({ scores: { [escape(member)]: { add: encodeNumber(amount) } } }, { atMostOnce: true });
+    const score = fieldOf(fieldOf(result, "$scores"), member);
+    return typeof score === "string" ? readScore(score) : Number(score);
+  }
+
   /** About `limit` scores by name, in no particular order. Even a page before the last may be empty. */
   page(options: PageOptions = {}): Promise<Page<Record<string, number>>> {
     return this.readPage("sorted set", {}, options);
   }
 
   /** Inserts these members or replaces their scores, and keeps the others. */
-  async set(scores: Record<string, number>): Promise<void> {
-    await this.#update(Object.entries(scores).map(([member, score]) => [member, writeScore(score)]));
+  async set(scores: Record<string, number> | ReadonlyMap<string, number>): Promise<void> {
+    await this.#update(entriesOf(scores).map(([member, score]) => [member, writeScore(score)]));
   }
 
   async remove(...members: string[]): Promise<void> {

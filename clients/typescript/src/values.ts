@@ -1,6 +1,10 @@
 // Values, their encodings and their siblings.
 
+import { types } from "node:util";
+
 import { DecodeError, SiblingsError } from "./errors.js";
+import { parse, stringify } from "./json.js";
+import { wellFormed } from "./unicode.js";
 
 /** Turns siblings, oldest first, into one value. */
 export type Merge<T> = (values: T[]) => T;
@@ -29,12 +33,16 @@ export const BYTES: Codec<Uint8Array> = {
 export function json<T>(): Codec<T> {
   return {
     contentType: "application/json",
-    encode(value) {
-      if (value === undefined) throw new TypeError("undefined can't be stored: return a value, or delete the key");
-      return JSON.stringify(value);
-    },
-    decode: (bytes) => JSON.parse(utf8.decode(bytes)) as T,
+    encode: stringify,
+    decode: (bytes) => parse(utf8.decode(bytes)) as T,
   };
+}
+
+export function encode<T>(codec: Codec<T>, value: T): Uint8Array {
+  const encoded: unknown = codec.encode(value);
+  if (typeof encoded === "string") return Buffer.from(wellFormed(encoded));
+  if (types.isUint8Array(encoded)) return encoded;
+  throw new TypeError("the codec must turn the value into a string or a Uint8Array: pass a value of the bucket's type");
 }
 
 /** A merge function that keeps the sibling written last. */

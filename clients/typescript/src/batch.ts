@@ -1,0 +1,112 @@
+// Many operations in one request.
+
+import { IndeterminateError, StatorError, UnavailableError } from "./errors.js";
+import { Attempts, encodeQuery, failure, isAnswer, type Query, type Route } from "./route.js";
+import { NoResponse, type Request, type Response } from "./transport.js";
+import type { Sibling } from "./values.js";
+
+const MAX_BATCH_OPERATIONS = 500;
+const MAX_BATCH_BYTES = 1 << 20;
+
+export interface Operation {
+  op: "get" | "put" | "delete";
+  bucket: string;
+  key: string;
+  /** In base64. */
+  value?: string;
+  content_type?: string;
+  context?: string;
+  ttl?: number;
+}
+
+export interface Item {
+  status: number;
+  object?: Sibling;
+  siblings?: Sibling[];
+  context?: string | null;
+  etag?: string;
+  problem?: unknown;
+}
+
+export type Result = Item | StatorError;
+
+export function isTransient(result: unknown): boolean {
+  return result instanceof UnavailableError || result instanceof IndeterminateError;
+}
+
+export function notSent(): UnavailableError {
+  return new UnavailableError("not sent, since an earlier part of the batch has failed: try again");
+}
+
+/** The result for each key. The operations must be all reads or all writes. */
+export async function execute(route: Route, query: Query, operations: Map<string, Operation>): Promise<Map<string, Result>> {
+  const results = new Map<string, Result>();
+  let hasFailed = false;
+  for (const chunk of chunks(operations)) {
+    // Each further chunk would take another whole timeout.
+    const done: Map<string, Result> = hasFailed
+      ? new Map([...chunk.keys()].map((key) => [key, notSent()]))
+      : await route.inFlight.run(() => executeChunk(route, query, chunk));
+    hasFailed = [...done.values()].some(isTransient);
+    for (const [key, result] of done) results.set(key, result);
+  }
+  return results;
+}
+
+function* chunks(operations: Map<string, Operation>): Generator<Map<string, Operation>> {
+  let [chunk, size] = [new Map<string, Operation>(), 0];
+  for (const [key, operation] of operations) {
+    const length = Object.values(operation).reduce((sum: number, member) => sum + String(member).length, 0);
+    if (chunk.size === MAX_BATCH_OPERATIONS || (chunk.size > 0 && size + length > MAX_BATCH_BYTES)) {
+      yield chunk;
+      [chunk, size] = [new Map<string, Operation>(), 0];
+    }
+    chunk.set(key, operation);
+    size += length;
+  }
+  if (chunk.size > 0) yield chunk;
+}
+
+/** Sends again only the operations that have failed, by the rules for a single request. */
+async function executeChunk(route: Route, query: Query, pending: Map<string, Operation>): Promise<Map<string, Result>> {
+  const isWrite = [...pending.values()].some(({ op }) => op !== "get");
+  const target = `/v1/batch?${encodeQuery({ ...query, region_confirms: isWrite ? route.regionConfirms : undefined })}`;
+  const attempts = new Attempts(route);
+  const results = new Map<string, Result>();
+  do {
+    const body = JSON.stringify([...pending.values()]);
+    const request: Request = { method: "POST", target, headers: { "content-type": "application/json" }, body };
+    const items = itemsOf(request, await attempts.send(request), pending.size);
+    let hasFailed = false;
+    for (const [index, [key, operation]] of [...pending].entries()) {
+      const { node } = attempts;
+      const result = Array.isArray(items) ? resultOf(node, items[index] as Item, isWrite) : failure(node, items, isWrite);
+      // A later refusal says nothing about an attempt in doubt.
+      if (!(result instanceof StatorError && results.get(key) instanceof IndeterminateError)) results.set(key, result);
+      // Without a context, a second delete would remove values written since the first.
+      const isUnsafe = result instanceof IndeterminateError && operation.op === "delete" && !operation.context;
+      if (!isTransient(result) || isUnsafe) pending.delete(key);
+      hasFailed ||= isTransient(result);
+    }
+    attempts.report({ hasFailed });
+  } while (pending.size > 0 && (await attempts.backOff()));
+  return results;
+}
+
+/** One item for each operation, or the failure of the whole request. */
+function itemsOf(request: Request, response: Response | NoResponse, count: number): Item[] | Response | NoResponse {
+  if (response instanceof NoResponse || !isAnswer(request, response)) return response;
+  try {
+    const { results } = JSON.parse(response.body.toString()) as { results: Item[] };
+    if (results.length === count) return results;
+  } catch {
+    // A proxy may turn a cut connection into a proper end.
+  }
+  return new NoResponse("the response has ended early");
+}
+
+function resultOf(node: string, item: Item, isWrite: boolean): Result {
+  const { status, problem = {} } = item;
+  if ((status >= 200 && status < 300) || (!isWrite && (status === 300 || status === 404))) return item;
+  return failure(node, { status, headers: {}, body: Buffer.from(JSON.stringify(problem)) }, isWrite);
+}
