@@ -1,0 +1,3 @@
+module stator.invalid/client
+
+go 1.23
