@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 import adapters
+from go_adapter import Go
 from nodes import BINARY, LineProxy, LossyProxy, cluster
 from typescript_adapter import TypeScript
 
@@ -23,13 +24,13 @@ def pytest_itemcollected(item):
 
 @pytest.fixture(scope="session")
 def languages():
-    started = {"sync": adapters.Sync(), "async": adapters.Async(), "typescript": TypeScript()}
+    started = {"sync": adapters.Sync(), "async": adapters.Async(), "typescript": TypeScript(), "go": Go()}
     yield started
     for adapter in started.values():
         adapter.close()
 
 
-@pytest.fixture(params=["sync", "async", "typescript"])
+@pytest.fixture(params=["sync", "async", "typescript", "go"])
 def language(request, languages):
     yield languages[request.param]
     languages[request.param].set_clock(None)
