@@ -140,7 +140,7 @@ impl Connection {
         let first = choose(&endpoints).await?.endpoint().clone();
         let others = endpoints.into_iter().filter(|endpoint| *endpoint != first);
         let options = others.fold(RingOptions::new(first.clone()), RingOptions::and_endpoint);
-        Ok(RingClient::new(options.with_key(key)))
+        Ok(RingClient::pinned(options.with_key(key)))
     }
 
     /// A client for the strong bucket `name`.

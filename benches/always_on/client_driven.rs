@@ -26,7 +26,7 @@ pub(crate) async fn run(cluster: &Cluster, options: &Options, report: &mut Repor
         ("any_node_native", native.with_coordinators(Coordinators::Anyone)),
         ("server_driven", RingOptions::new(start_proxy(cluster).await?.to_string().parse()?)),
     ]
-    .map(|(name, options)| (name, Route::Ring(RingClient::new(options)), Tally::default()));
+    .map(|(name, options)| (name, Route::Ring(RingClient::pinned(options)), Tally::default()));
 
     let mut min_peak = u32::MAX;
     for (name, route, _) in &routes {

@@ -12,6 +12,7 @@ mod bench;
 mod buckets;
 mod changes;
 mod chaos;
+mod client;
 mod collections;
 mod commands;
 mod conflicts;

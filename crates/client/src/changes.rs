@@ -1,6 +1,7 @@
 //! A bucket's change feed, with failover between nodes.
 
 use std::fmt::Display;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
@@ -16,7 +17,7 @@ use crate::lines::{Lines, MAX_OBJECT_LINE_BYTES, key_bytes, trailing_problem};
 use crate::outcome::Effect;
 use crate::path::encode;
 use crate::ring::RingClient;
-use crate::route::Route;
+use crate::route::{Balancing, Route};
 use crate::stored_object::{ObjectFields, StoredObject};
 use crate::transport::{Call, Client};
 use crate::types::{Document, Kind, json};
@@ -155,7 +156,8 @@ enum Line {
 /// ```
 #[derive(Debug)]
 pub struct ChangeStream {
-    route: Route,
+    /// Its own, since a stream stays with one node.
+    route: Arc<Route>,
     bucket: Bytes,
     query: ChangesQuery,
     lines: Option<Lines>,
@@ -194,13 +196,17 @@ impl RingClient {
     /// Follows a bucket's changes over HTTP. No request is sent until the first call to
     /// [`ChangeStream::next`].
     pub fn changes(&self, bucket: &[u8], query: ChangesQuery) -> ChangeStream {
-        ChangeStream::new(self.endpoints(), bucket, query)
+        let first = self.route().next_node();
+        let others = self.endpoints().iter().filter(|node| node.endpoint() != first.endpoint());
+        let nodes: Vec<Client> = [&first].into_iter().chain(others).cloned().collect();
+        ChangeStream::new(&nodes, bucket, query)
     }
 }
 
 impl ChangeStream {
     fn new(nodes: &[Client], bucket: &[u8], query: ChangesQuery) -> Self {
-        let (route, bucket) = (Route::new(nodes), Bytes::copy_from_slice(bucket));
+        let (route, bucket) =
+            (Route::new(nodes, Balancing::Pinned), Bytes::copy_from_slice(bucket));
         Self {
             route,
             bucket,

@@ -80,6 +80,9 @@ pub enum ClientError {
     /// The request can't be expressed in HTTP. Nothing was sent.
     #[error("the request can't be sent: {0}")]
     Invalid(String),
+    /// An operation of a batch was skipped.
+    #[error("the operation was not sent, since an earlier part of its batch has failed: try again")]
+    NotSent,
 }
 
 impl ClientError {
@@ -89,7 +92,8 @@ impl ClientError {
             Self::Unreachable { .. }
             | Self::Tls { .. }
             | Self::KeyRefused { .. }
-            | Self::Invalid(_) => Outcome::Refused,
+            | Self::Invalid(_)
+            | Self::NotSent => Outcome::Refused,
             Self::Broken { outcome, .. }
             | Self::TimedOut { outcome, .. }
             | Self::Protocol { outcome, .. }
@@ -101,7 +105,7 @@ impl ClientError {
     /// Whether the error is transient and the request can be retried without risking a duplicate write.
     pub fn is_retryable(&self) -> bool {
         match self {
-            Self::Unreachable { .. } => true,
+            Self::Unreachable { .. } | Self::NotSent => true,
             Self::Broken { outcome, .. } | Self::TimedOut { outcome, .. } => {
                 *outcome == Outcome::Refused
             }
@@ -142,7 +146,7 @@ impl ClientError {
                  pass on the Stator-* headers"
                     .to_owned(),
             ),
-            Self::Invalid(_) => None,
+            Self::Invalid(_) | Self::NotSent => None,
         }
     }
 

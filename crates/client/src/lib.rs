@@ -23,6 +23,7 @@
 #![warn(missing_docs)]
 
 mod backup;
+mod batch;
 mod bucket;
 mod changes;
 mod cluster;
@@ -45,8 +46,10 @@ mod object;
 mod outcome;
 mod path;
 mod problem;
+mod queue;
 mod replica;
 mod rescue;
+mod retry;
 mod ring;
 mod route;
 mod session;

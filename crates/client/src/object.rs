@@ -141,7 +141,7 @@ pub struct NewObject {
     pub content_type: Option<String>,
     /// Stored as `Stator-Meta-*` headers; names without the prefix.
     pub meta: Vec<(String, String)>,
-    /// The time to live, in whole seconds.
+    /// The time to live: at least a second, and rounded up to whole seconds.
     pub ttl: Option<Duration>,
 }
 
@@ -174,7 +174,7 @@ struct SiblingsDocument {
 }
 
 #[derive(Deserialize)]
-struct SiblingDocument {
+pub(crate) struct SiblingDocument {
     #[serde(default)]
     value: Option<String>,
     #[serde(default)]
@@ -196,7 +196,7 @@ impl Client {
         name: ObjectName<'_>,
         options: &RequestOptions,
     ) -> Result<Fetched, ClientError> {
-        let mut call = Call::get(path(name, options)).with_timeout(server_timeout(options));
+        let mut call = Call::get(path(name, options)).with_timeout(options.server_timeout());
         call.headers.insert(ACCEPT, HeaderValue::from_static("application/json, */*;q=0.9"));
         let response = self.send_checked(call).await?;
         match response.status() {
@@ -222,7 +222,7 @@ impl Client {
         options: &RequestOptions,
     ) -> Result<Fetched, ClientError> {
         let call = Call { method: Method::HEAD, ..Call::get(path(name, options)) };
-        let response = self.send_checked(call.with_timeout(server_timeout(options))).await?;
+        let response = self.send_checked(call.with_timeout(options.server_timeout())).await?;
         let context = parse_context(response.headers());
         match response.status() {
             StatusCode::OK => Ok(Fetched::Object(Object {
@@ -271,7 +271,7 @@ impl Client {
     ) -> Result<(Written, Option<Versions>), ClientError> {
         let Change::Put(object) = change else {
             let call = Call::write(Method::DELETE, path(name, options), Bytes::new());
-            return self.send_write(call.with_timeout(server_timeout(options)), context).await;
+            return self.send_write(call.with_timeout(options.server_timeout()), context).await;
         };
         self.put_with_headers(name, object, HeaderMap::new(), context, options).await
     }
@@ -288,7 +288,7 @@ impl Client {
         let mut headers = put_headers(&object)?;
         headers.extend(extra_headers);
         let mut call = Call::write(Method::PUT, path(name, options), object.value)
-            .with_timeout(server_timeout(options));
+            .with_timeout(options.server_timeout());
         call.headers = headers;
         self.send_write(call, context).await
     }
@@ -322,28 +322,29 @@ impl Client {
     }
 
     fn parse_siblings(&self, response: &Response<Bytes>) -> Result<Siblings, ClientError> {
-        let invalid = |detail: String| self.protocol_error(&detail, Effect::Read);
         let document: SiblingsDocument = serde_json::from_slice(response.body())
-            .map_err(|error| invalid(format!("siblings: {error}")))?;
-        let siblings = document.siblings.into_iter().map(|sibling| {
-            let value = STANDARD
-                .decode(sibling.value.unwrap_or_default())
-                .map_err(|error| invalid(format!("a sibling's value: {error}")))?;
-            Ok(Sibling {
-                value: value.into(),
-                content_type: sibling.content_type,
-                etag: sibling.etag,
-                written_at: sibling.written_at.map(|at| match at {
-                    serde_json::Value::String(text) => text,
-                    other => other.to_string(),
-                }),
-                deleted: sibling.deleted,
-                meta: sibling.meta,
-            })
-        });
-        let siblings = siblings.collect::<Result<_, ClientError>>()?;
+            .map_err(|error| self.protocol_error(&format!("siblings: {error}"), Effect::Read))?;
+        let siblings = document.siblings.into_iter().map(|sibling| self.parse_sibling(sibling));
+        let siblings = siblings.collect::<Result<_, _>>()?;
         let context = document.context.or_else(|| parse_context(response.headers()));
         Ok(Siblings { context, siblings })
+    }
+
+    pub(crate) fn parse_sibling(&self, sibling: SiblingDocument) -> Result<Sibling, ClientError> {
+        let value = STANDARD.decode(sibling.value.unwrap_or_default()).map_err(|error| {
+            self.protocol_error(&format!("a sibling's value: {error}"), Effect::Read)
+        })?;
+        Ok(Sibling {
+            value: value.into(),
+            content_type: sibling.content_type,
+            etag: sibling.etag,
+            written_at: sibling.written_at.map(|at| match at {
+                serde_json::Value::String(text) => text,
+                other => other.to_string(),
+            }),
+            deleted: sibling.deleted,
+            meta: sibling.meta,
+        })
     }
 }
 
@@ -369,7 +370,7 @@ fn parse_versions(headers: &HeaderMap) -> Option<Versions> {
 
 /// Collapses equal values, and treats a single value with concurrent deletions as a plain object. Needed
 /// because 0.1.0 nodes return every version.
-fn dedup_siblings(raw: Siblings, etag: Option<String>) -> Fetched {
+pub(crate) fn dedup_siblings(raw: Siblings, etag: Option<String>) -> Fetched {
     let Siblings { context, siblings } = raw;
     let mut visible: Vec<Sibling> = Vec::with_capacity(siblings.len());
     for sibling in siblings {
@@ -411,26 +412,41 @@ impl ReplicaCounts {
 }
 
 fn path(name: ObjectName<'_>, options: &RequestOptions) -> String {
-    let quorum = &options.quorum;
-    let level = |level: Option<stator_core::quorum::Level>| level.map(|level| level.to_string());
-    let mode = quorum.mode.map(|mode| match mode {
-        QuorumMode::Sloppy => "sloppy".to_owned(),
-        QuorumMode::Strict => "strict".to_owned(),
-    });
-    Query::default()
-        .with("r", level(quorum.r))
-        .with("pr", level(quorum.pr))
-        .with("w", level(quorum.w))
-        .with("pw", level(quorum.pw))
-        .with("dw", level(quorum.dw))
-        .with("node_confirms", level(quorum.node_confirms))
-        .with("quorum", mode)
-        .with("timeout", options.timeout.map(|timeout| timeout.as_millis().to_string()))
-        .append_to(&direct_path(name.bucket, name.key))
+    options.query().append_to(&direct_path(name.bucket, name.key))
 }
 
-fn server_timeout(options: &RequestOptions) -> Duration {
-    options.timeout.unwrap_or(SERVER_TIMEOUT)
+impl RequestOptions {
+    pub(crate) fn query(&self) -> Query {
+        let quorum = &self.quorum;
+        let level =
+            |level: Option<stator_core::quorum::Level>| level.map(|level| level.to_string());
+        let mode = quorum.mode.map(|mode| match mode {
+            QuorumMode::Sloppy => "sloppy".to_owned(),
+            QuorumMode::Strict => "strict".to_owned(),
+        });
+        Query::default()
+            .with("r", level(quorum.r))
+            .with("pr", level(quorum.pr))
+            .with("w", level(quorum.w))
+            .with("pw", level(quorum.pw))
+            .with("dw", level(quorum.dw))
+            .with("node_confirms", level(quorum.node_confirms))
+            .with("quorum", mode)
+            .with("timeout", self.timeout.map(|timeout| timeout.as_millis().to_string()))
+    }
+
+    pub(crate) fn server_timeout(&self) -> Duration {
+        self.timeout.unwrap_or(SERVER_TIMEOUT)
+    }
+}
+
+/// Nodes count whole seconds. Rounding up never lets a value or a lease end early. Less than a second becomes
+/// 0, which they refuse.
+pub(crate) fn whole_seconds(ttl: Duration) -> u64 {
+    match ttl.as_secs() {
+        0 => 0,
+        seconds => seconds.saturating_add((ttl.subsec_nanos() > 0).into()),
+    }
 }
 
 /// Builds the content type, TTL and metadata headers for a put.
@@ -440,7 +456,7 @@ pub(crate) fn put_headers(object: &NewObject) -> Result<HeaderMap, ClientError> 
         headers.insert(CONTENT_TYPE, header_value("the content type", content_type)?);
     }
     if let Some(ttl) = object.ttl {
-        headers.insert(TTL, HeaderValue::from(ttl.as_secs()));
+        headers.insert(TTL, HeaderValue::from(whole_seconds(ttl)));
     }
     if object.meta.len() > MAX_META_ENTRIES {
         let count = object.meta.len();

@@ -3,8 +3,8 @@
 //!
 //! With a client key, requests use the native protocol. They go to the key's fastest replica, or for a write,
 //! to the replica that served the last read. The other replicas are tried next, and then any node. Without a
-//! client key, or if no node is reachable, requests go over HTTP to the configured endpoints, which
-//! coordinate them.
+//! client key, or if no node is reachable, requests go over HTTP and are spread over the region's members,
+//! which coordinate them.
 //!
 //! `stator secret --client` prints the client key. It is derived from the cluster's secret by a one-way
 //! function, and authorises only client requests, never node traffic. If a node refuses the key, the client
@@ -21,6 +21,7 @@ use stator_wire::secret::ClientKey;
 
 use crate::endpoint::Endpoint;
 use crate::error::ClientError;
+use crate::keys::{KeyStream, KeysQuery};
 use crate::native::convert;
 use crate::native::inner::{Inner, unexpected_response};
 use crate::native::order::Coordinators;
@@ -29,12 +30,14 @@ use crate::object::{
     Change, Context, Fetched, NewObject, ObjectName, RequestOptions, Versions, Written,
 };
 use crate::outcome::Effect;
+use crate::queue::Queues;
+use crate::route::{Balancing, Route};
 use crate::transport::Client;
 
 /// How a client finds its cluster, and which nodes coordinate its requests.
 #[derive(Clone, Debug)]
 pub struct RingOptions {
-    /// HTTP endpoints of any nodes, tried in order if no native connection is possible.
+    /// HTTP endpoints of any nodes. The first that responds names the other members of its region.
     pub endpoints: Vec<Endpoint>,
     /// Native addresses to bootstrap from (`host:port`, as in `--peer`). If no seed responds, the client
     /// discovers nodes through `endpoints`.
@@ -73,11 +76,14 @@ impl RingOptions {
     }
 }
 
-/// A cluster client. Cheap to clone: clones share connections, the topology and latency estimates.
+/// A cluster client. Cheap to clone: clones share connections, the topology, latency estimates, the retry
+/// budget and the queues of updates.
 #[derive(Clone)]
 pub struct RingClient {
     endpoints: Arc<[Client]>,
     native: Option<Arc<Inner>>,
+    route: Arc<Route>,
+    queues: Arc<Queues>,
 }
 
 impl RingClient {
@@ -87,6 +93,19 @@ impl RingClient {
     /// # Panics
     /// If no endpoint is given.
     pub fn new(options: RingOptions) -> Self {
+        Self::with_balancing(options, Balancing::Spread)
+    }
+
+    /// Like [`Self::new`], but HTTP requests aren't spread over the members: they stay with one endpoint until
+    /// it fails. Use it if they must pass through a proxy. Locks and change feeds can still move to a member.
+    ///
+    /// # Panics
+    /// If no endpoint is given.
+    pub fn pinned(options: RingOptions) -> Self {
+        Self::with_balancing(options, Balancing::Pinned)
+    }
+
+    fn with_balancing(options: RingOptions, balancing: Balancing) -> Self {
         let RingOptions { endpoints, seeds, key, coordinators } = options;
         assert!(!endpoints.is_empty(), "a client needs an endpoint to begin with");
         let with_key = |endpoint: Endpoint| match &key {
@@ -99,13 +118,20 @@ impl RingClient {
             |endpoint| region_confirms.into_iter().fold(endpoint, Endpoint::with_region_confirms);
         let endpoints: Arc<[Client]> =
             endpoints.into_iter().map(with_key).map(with_regions).map(Client::new).collect();
-        let native = key.map(|key| Inner::new(key, seeds, &endpoints, coordinators));
-        Self { endpoints, native }
+        let route = Route::new(&endpoints, balancing);
+        let native =
+            key.map(|key| Inner::new(key, seeds, &endpoints, coordinators, route.budget.clone()));
+        Self { endpoints, native, route, queues: Arc::default() }
     }
 
-    /// The HTTP client for the first endpoint. Use it to list keys and to manage buckets and the cluster.
+    /// The HTTP client for the first endpoint. Use it to manage buckets and the cluster.
     pub fn http(&self) -> &Client {
         &self.endpoints[0]
+    }
+
+    /// Like [`Client::keys`], through the node whose turn it is.
+    pub fn keys(&self, bucket: &[u8], query: KeysQuery) -> KeyStream {
+        self.route.next_node().keys(bucket, query)
     }
 
     /// Reads an object: one value, several, or none.
@@ -125,7 +151,7 @@ impl RingClient {
         seen: Option<&Context>,
     ) -> Result<Fetched, ClientError> {
         let get = |client: Client| async move { client.get(name, options).await };
-        let Some(inner) = &self.native else { return self.over_http(get).await };
+        let Some(inner) = &self.native else { return self.route.execute(get).await };
         let key = convert::key(name)?;
         let seen = seen.map(convert::decode_context).transpose()?;
         let request = CallRequest::Get { key: key.clone(), quorum: options.quorum.into(), seen };
@@ -136,7 +162,7 @@ impl RingClient {
             }
             Ok(other) => Err(unexpected_response(&other, Effect::Read)),
             Err(failure) if failure.all_unreachable => {
-                self.over_http(get).await.map_err(|error| pick_error(failure, error))
+                self.route.execute(get).await.map_err(|error| pick_error(failure, error))
             }
             Err(failure) => Err(failure.error),
         }
@@ -178,7 +204,7 @@ impl RingClient {
             let change = change.clone();
             async move { client.write(name, change, context, options).await }
         };
-        let Some(inner) = &self.native else { return self.over_http(write).await };
+        let Some(inner) = &self.native else { return self.route.execute(write).await };
         let key = convert::key(name)?;
         let region_confirms =
             self.http().endpoint().region_confirms().filter(|_| !key.bucket().is_strong());
@@ -205,7 +231,7 @@ impl RingClient {
         };
         match inner.write(&key, request, options).await {
             Err(failure) if failure.all_unreachable => {
-                self.over_http(write).await.map_err(|error| pick_error(failure, error))
+                self.route.execute(write).await.map_err(|error| pick_error(failure, error))
             }
             result => result.map_err(|failure| failure.error),
         }
@@ -215,29 +241,21 @@ impl RingClient {
         &self.endpoints
     }
 
+    pub(crate) const fn route(&self) -> &Arc<Route> {
+        &self.route
+    }
+
+    pub(crate) fn queues(&self) -> &Queues {
+        &self.queues
+    }
+
     /// Like [`Self::get`], but always over HTTP.
     pub(crate) async fn get_over_http(
         &self,
         name: ObjectName<'_>,
         options: &RequestOptions,
     ) -> Result<Fetched, ClientError> {
-        self.over_http(|client| async move { client.get(name, options).await }).await
-    }
-
-    /// Tries the endpoints in order until one is reachable. This is safe, since nothing was sent to the
-    /// unreachable ones.
-    async fn over_http<T, F>(&self, send: impl Fn(Client) -> F) -> Result<T, ClientError>
-    where
-        F: Future<Output = Result<T, ClientError>>,
-    {
-        let (last, others) = self.endpoints.split_last().expect("a client has an endpoint");
-        for endpoint in others {
-            match send(endpoint.clone()).await {
-                Err(ClientError::Unreachable { .. } | ClientError::Tls { .. }) => {}
-                outcome => return outcome,
-            }
-        }
-        send(last.clone()).await
+        self.route.execute(|client| async move { client.get(name, options).await }).await
     }
 }
 

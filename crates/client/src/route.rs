@@ -1,22 +1,39 @@
-//! Routes strong requests, typed requests and change feeds to the node that last responded.
+//! Sends HTTP requests to the nodes of a cluster: discovery, load balancing, failover and retries.
+//!
+//! Requests start the discovery and the probes that are due, but never wait for them. An idle client runs no
+//! task.
 
+mod nodes;
+
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use http::{Response, StatusCode};
 use parking_lot::Mutex;
+use serde::Deserialize;
+use tokio::runtime::Handle;
 
+pub(crate) use self::nodes::Balancing;
+use self::nodes::Nodes;
+use crate::cluster::MemberDocument;
 use crate::endpoint::Endpoint;
 use crate::error::ClientError;
 use crate::human::clamp_duration;
 use crate::outcome::{Effect, Outcome};
+use crate::retry::{RetryBudget, backoff, jitter, random};
 use crate::timer;
 use crate::transport::{Call, Client, problem, upload_time};
 
+/// How long a request is retried by default.
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a node may take to list the cluster's members.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
-/// The delay before a retry.
-const RETRY_DELAY: Duration = Duration::from_millis(25);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(30);
+const DISCOVERY_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The maximum number of nodes that [`Attempts::fail_over`] lets a request reach.
+const MAX_NODES_REACHED: u32 = 3;
 
 /// When a request may be sent again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,95 +46,282 @@ pub(crate) enum RetryPolicy {
 /// The candidate nodes. Any of them can coordinate any request.
 #[derive(Debug)]
 pub(crate) struct Route {
-    /// The endpoints that the application configured.
-    seeds: Vec<Endpoint>,
-    /// The preferred node comes first.
-    nodes: Mutex<Vec<Client>>,
+    balancing: Balancing,
+    nodes: Mutex<Nodes>,
+    discovery: Mutex<Discovery>,
+    pub(crate) budget: RetryBudget,
+}
+
+#[derive(Debug)]
+struct Discovery {
+    due_at: Instant,
+    /// The cluster's id, which a probed node must report too.
+    cluster: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Membership {
+    members: Vec<MemberDocument>,
+    cluster: Option<String>,
 }
 
 impl Route {
-    pub(crate) fn new(seeds: &[Client]) -> Self {
-        let endpoints = seeds.iter().map(|node| node.endpoint().clone()).collect();
-        Self { seeds: endpoints, nodes: Mutex::new(seeds.to_vec()) }
+    pub(crate) fn new(seeds: &[Client], balancing: Balancing) -> Arc<Self> {
+        let now = Instant::now();
+        Arc::new(Self {
+            balancing,
+            nodes: Mutex::new(Nodes::new(seeds, balancing, random())),
+            discovery: Mutex::new(Discovery { due_at: now, cluster: None }),
+            budget: RetryBudget::new(now),
+        })
     }
 
     /// Returns the preferred node, and whether there are others.
     pub(crate) fn current(&self) -> (Client, bool) {
         let nodes = self.nodes.lock();
-        (nodes[0].clone(), nodes.len() > 1)
+        let node = nodes.best(&[]).expect("the seeds remain");
+        (node.clone(), nodes.best(std::slice::from_ref(node.endpoint())).is_some())
     }
 
-    /// Moves an unresponsive node to the back of the list.
-    pub(crate) fn demote(&self, node: &Client) {
+    /// Returns the node whose turn it is.
+    pub(crate) fn next_node(self: &Arc<Self>) -> Client {
+        self.start_due_checks();
         let mut nodes = self.nodes.lock();
-        if nodes[0].endpoint() == node.endpoint() {
-            nodes.rotate_left(1);
+        nodes.next_turn();
+        nodes.best(&[]).expect("the seeds remain").clone()
+    }
+
+    /// Avoids a node that has failed.
+    pub(crate) fn demote(&self, node: &Client) {
+        self.nodes.lock().record_failure(node.endpoint(), Instant::now());
+    }
+
+    /// Starts a request that may be retried for `timeout`.
+    pub(crate) fn attempts(self: &Arc<Self>, timeout: Duration) -> Attempts<'_> {
+        Attempts {
+            route: self,
+            node: self.next_node(),
+            deadline: Instant::now() + clamp_duration(timeout),
+            tried: Vec::new(),
+            retries: 0,
+            nodes_reached: 0,
         }
     }
 
-    /// Tries the nodes in order until one gives a definitive response or `timeout` expires.
+    /// Tries the nodes in turn until one gives a definitive response or `timeout` expires.
     pub(crate) async fn send(
-        &self,
+        self: &Arc<Self>,
         call: Call,
         retry: RetryPolicy,
         timeout: Duration,
     ) -> Result<Response<Bytes>, ClientError> {
-        let (deadline, mut indeterminate) = (Instant::now() + clamp_duration(timeout), None);
+        let (mut attempts, mut indeterminate) = (self.attempts(timeout), None);
         loop {
-            let remaining = deadline.saturating_duration_since(Instant::now());
-            let (endpoint, has_others) = self.current();
+            let (node, remaining) =
+                (&attempts.node, attempts.deadline.saturating_duration_since(Instant::now()));
             let attempt =
-                send_once(&endpoint, call.clone().with_timeout(remaining.min(call.server_timeout)));
+                send_once(node, call.clone().with_timeout(remaining.min(call.server_timeout)));
             // A stalled node keeps its connections open, so leave time to try the others.
+            let has_others =
+                self.nodes.lock().best(std::slice::from_ref(node.endpoint())).is_some();
             let attempt_timeout = if has_others { timeout / 4 } else { Duration::MAX };
             let attempt_timeout = attempt_timeout.saturating_add(upload_time(call.body.len()));
             let result = timer::timeout(attempt_timeout, attempt).await;
-            let error = match result
-                .unwrap_or_else(|_| Err(endpoint.timeout_error(attempt_timeout, call.effect)))
-            {
-                Ok(response) => return Ok(response),
-                Err(error) => error,
-            };
+            let result =
+                result.unwrap_or_else(|_| Err(node.timeout_error(attempt_timeout, call.effect)));
+            attempts.record(result.as_ref().err());
+            let Err(error) = result else { return result };
             let is_indeterminate = error.outcome() == Outcome::Indeterminate;
-            if !is_indeterminate && !error.is_retryable() {
-                return Err(indeterminate.unwrap_or(error));
-            }
-            self.demote(&endpoint);
-            if Instant::now() + RETRY_DELAY >= deadline
-                || is_indeterminate && retry == RetryPolicy::IfRefused
-            {
+            let may_retry =
+                if is_indeterminate { retry == RetryPolicy::Always } else { error.is_retryable() };
+            if !(may_retry && attempts.retry(&error).await) {
                 // An earlier attempt may still take effect, so a later refusal must not hide it.
                 return Err(if is_indeterminate { error } else { indeterminate.unwrap_or(error) });
             }
             if is_indeterminate {
                 indeterminate = Some(error);
             }
-            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    /// Fetches the cluster's members, and adds them to the configured nodes as candidates.
-    pub(crate) async fn refresh(&self) {
-        let (node, _) = self.current();
-        let Ok(Ok(members)) = timer::timeout(MEMBERS_TIMEOUT, node.members()).await else {
-            return;
-        };
-        let members = members.iter().filter(|member| !member.is_joining() && !member.is_removed());
-        let members = members.filter_map(|member| node.endpoint().of_member(&member.http).ok());
-        let members: Vec<Endpoint> = members.collect();
-        let mut nodes = self.nodes.lock();
-        let is_known = |node: &Endpoint| self.seeds.contains(node) || members.contains(node);
-        nodes.retain(|node| is_known(node.endpoint()));
-        for member in members {
-            if nodes.iter().all(|node| *node.endpoint() != member) {
-                nodes.push(Client::new(member));
+    /// Runs a request that has its own timeout, by the rules of [`Attempts::fail_over`].
+    pub(crate) async fn execute<T, F>(
+        self: &Arc<Self>,
+        request: impl Fn(Client) -> F,
+    ) -> Result<T, ClientError>
+    where
+        F: Future<Output = Result<T, ClientError>>,
+    {
+        let (mut attempts, mut refusal) = (self.attempts(DEFAULT_TIMEOUT), None);
+        loop {
+            let result = request(attempts.node.clone()).await;
+            attempts.record(result.as_ref().err());
+            let error = match result {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
+            };
+            let is_unreachable = matches!(error, ClientError::Unreachable { .. });
+            if !attempts.fail_over(&error).await {
+                // A node's reason says more than a closed port.
+                return Err(refusal.filter(|_| is_unreachable).unwrap_or(error));
+            }
+            if matches!(error, ClientError::Problem(_)) {
+                refusal = Some(error);
             }
         }
     }
+
+    /// Makes the cluster's members candidates for a failover. A route that spreads requests finds them itself.
+    pub(crate) async fn refresh(self: &Arc<Self>) {
+        if self.balancing == Balancing::Spread {
+            return self.start_due_checks();
+        }
+        let (node, _) = self.current();
+        if let Ok(Ok(members)) = timer::timeout(MEMBERS_TIMEOUT, node.members()).await {
+            self.set_members(&node, &members);
+        }
+    }
+
+    fn set_members(&self, source: &Client, members: &[MemberDocument]) {
+        let members = members.iter().filter(|member| !member.is_joining() && !member.is_removed());
+        let members = members.filter_map(|member| source.endpoint().of_member(&member.http).ok());
+        self.nodes.lock().set_members(&members.collect::<Vec<_>>(), Instant::now());
+    }
+
+    fn start_due_checks(self: &Arc<Self>) {
+        let (Balancing::Spread, Ok(runtime)) = (self.balancing, Handle::try_current()) else {
+            return;
+        };
+        let now = Instant::now();
+        let probes = self.nodes.lock().claim_probes(now);
+        if !probes.is_empty() {
+            runtime.spawn(Arc::clone(self).probe(probes));
+        }
+        let mut discovery = self.discovery.lock();
+        if discovery.due_at <= now {
+            discovery.due_at = now + DISCOVERY_INTERVAL;
+            runtime.spawn(Arc::clone(self).discover());
+        }
+    }
+
+    async fn discover(self: Arc<Self>) {
+        let source = self.nodes.lock().discovery_source().clone();
+        match fetch_membership(&source).await {
+            Ok(Membership { members, cluster }) => {
+                self.discovery.lock().cluster = cluster;
+                self.set_members(&source, &members);
+                self.start_due_checks();
+            }
+            Err(error) if is_node_failure(&error) => {
+                self.demote(&source);
+                self.discovery.lock().due_at = Instant::now() + DISCOVERY_RETRY_DELAY;
+            }
+            // The node is too old, or refuses the credentials. The seeds remain in use.
+            Err(_) => {}
+        }
+    }
+
+    async fn probe(self: Arc<Self>, nodes: Vec<Client>) {
+        let probe = async |node: &Client| {
+            let result = fetch_membership(node).await;
+            let expected = self.discovery.lock().cluster.clone();
+            let has_passed = match result {
+                Ok(membership) => expected.is_none() || membership.cluster == expected,
+                // If no node lists the members, any response must do.
+                Err(error) => expected.is_none() && !is_node_failure(&error),
+            };
+            if has_passed {
+                self.nodes.lock().record_probe_success(node.endpoint());
+            }
+        };
+        join_all(nodes.iter().map(probe)).await;
+    }
+}
+
+/// The attempts of one request.
+pub(crate) struct Attempts<'a> {
+    route: &'a Route,
+    /// The node for the current attempt.
+    pub(crate) node: Client,
+    deadline: Instant,
+    /// The nodes that have failed in this round.
+    tried: Vec<Endpoint>,
+    /// The number of backoffs so far.
+    retries: u32,
+    nodes_reached: u32,
+}
+
+impl Attempts<'_> {
+    /// Records how the current attempt has ended.
+    pub(crate) fn record(&mut self, error: Option<&ClientError>) {
+        match error {
+            None => {
+                self.route.nodes.lock().record_success(self.node.endpoint());
+                self.route.budget.record_success();
+            }
+            Some(error) if is_node_failure(error) => {
+                self.route.demote(&self.node);
+                self.tried.push(self.node.endpoint().clone());
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// Moves on to a node that hasn't been tried, if the request has certainly had no effect. A pinned route
+    /// moves on only if nothing was sent. Returns whether to try again.
+    pub(crate) async fn fail_over(&mut self, error: &ClientError) -> bool {
+        let Some(next) = self.untried_node() else { return false };
+        if matches!(error, ClientError::Unreachable { .. } | ClientError::Tls { .. }) {
+            self.node = next;
+            return true;
+        }
+        self.nodes_reached += 1;
+        self.route.balancing == Balancing::Spread
+            && error.is_retryable()
+            && self.nodes_reached < MAX_NODES_REACHED
+            && self.retry(error).await
+    }
+
+    /// Waits for the next attempt and selects its node. Returns `false` if no time is left for one.
+    async fn retry(&mut self, error: &ClientError) -> bool {
+        let (now, untried) = (Instant::now(), self.untried_node());
+        // Moving on from a dead node adds no load to the cluster, so it is free.
+        let is_free = untried.is_some() && !matches!(error, ClientError::Problem(_));
+        if !is_free {
+            let backoff = jitter(backoff(self.retries));
+            let Some(delay) = self.route.budget.reserve(now, backoff, self.deadline) else {
+                return false;
+            };
+            self.retries += 1;
+            tokio::time::sleep(delay).await;
+        }
+        self.node = untried.unwrap_or_else(|| {
+            self.tried.clear();
+            self.route.current().0
+        });
+        now < self.deadline
+    }
+
+    fn untried_node(&self) -> Option<Client> {
+        self.route.nodes.lock().best(&self.tried).cloned()
+    }
+}
+
+/// Whether another node may do better.
+pub(crate) fn is_node_failure(error: &ClientError) -> bool {
+    error.is_retryable()
+        || error.outcome() == Outcome::Indeterminate
+        || matches!(error, ClientError::Tls { .. } | ClientError::NotANode { .. })
+}
+
+async fn fetch_membership(node: &Client) -> Result<Membership, ClientError> {
+    let request = node.fetch_json(Call::get("/v1/members".to_owned()));
+    let result = timer::timeout(MEMBERS_TIMEOUT, request).await;
+    result.unwrap_or_else(|_| Err(node.timeout_error(MEMBERS_TIMEOUT, Effect::Read)))
 }
 
 /// Sends a request once. Any response that isn't definitive becomes an error.
-async fn send_once(client: &Client, call: Call) -> Result<Response<Bytes>, ClientError> {
+pub(crate) async fn send_once(client: &Client, call: Call) -> Result<Response<Bytes>, ClientError> {
     let effect = call.effect;
     let response = client.fetch(call).await?;
     client.check_node(response.status(), response.headers(), effect)?;

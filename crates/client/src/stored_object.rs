@@ -58,7 +58,7 @@ pub enum Expiry {
     OfBucket,
     /// Never, even if the bucket has a TTL.
     Never,
-    /// This long after the write, in whole seconds.
+    /// This long after the write, rounded up to whole seconds.
     After(Duration),
     /// At the given time, capped at the end of the year 9999.
     At(SystemTime),

@@ -3,7 +3,6 @@
 
 mod lock;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,14 +17,12 @@ use crate::object::{Fetched, NewObject, ObjectName, RequestOptions, put_headers}
 use crate::outcome::Effect;
 use crate::path::{Query, direct_path};
 use crate::ring::RingClient;
-use crate::route::{RetryPolicy, Route};
+use crate::route::{DEFAULT_TIMEOUT, RetryPolicy};
 use crate::stored_object::StoredValue;
 use crate::transport::{Call, Client, problem};
 
 const FENCE: HeaderName = HeaderName::from_static("stator-fence");
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
-/// How long a write is retried by default.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A bucket whose name starts with `strong.`, for locks, counters, and values that must not be overwritten
 /// blindly.
@@ -61,7 +58,6 @@ pub struct StrongBucket {
     client: RingClient,
     name: Bytes,
     timeout: Duration,
-    route: Arc<Route>,
 }
 
 /// A value and its version, for use in conditions.
@@ -138,8 +134,7 @@ impl Client {
 impl RingClient {
     /// Returns a handle to a strong bucket, whose name must start with `strong.`.
     pub fn strong(&self, name: impl Into<Bytes>) -> StrongBucket {
-        let route = Arc::new(Route::new(self.endpoints()));
-        StrongBucket { client: self.clone(), name: name.into(), timeout: DEFAULT_TIMEOUT, route }
+        StrongBucket { client: self.clone(), name: name.into(), timeout: DEFAULT_TIMEOUT }
     }
 }
 
@@ -275,7 +270,7 @@ impl StrongBucket {
             headers,
             ..Call::write(method, query.append_to(&direct_path(&self.name, key)), body)
         };
-        self.route.send(call, RetryPolicy::Always, self.timeout).await
+        self.client.route().send(call, RetryPolicy::Always, self.timeout).await
     }
 }
 

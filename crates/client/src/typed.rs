@@ -4,6 +4,8 @@
 //! Only the application knows how to combine them (section 4.4 of the paper). Once it implements [`Merge`],
 //! reads return a single value.
 
+mod finite;
+
 use std::fmt;
 use std::marker::PhantomData;
 use std::time::{Duration, Instant};
@@ -14,17 +16,15 @@ use serde::de::DeserializeOwned;
 
 use crate::error::ClientError;
 use crate::human::clamp_duration;
-use crate::object::{Context, Fetched, NewObject, ObjectName, RequestOptions, Written};
+use crate::object::{Change, Context, Fetched, NewObject, ObjectName, RequestOptions, Written};
 use crate::path::object_path;
+use crate::retry::{backoff, jitter};
 use crate::ring::RingClient;
-use crate::transport::SERVER_TIMEOUT;
 
 /// The content type of stored values.
 const JSON: &str = "application/json";
 /// The maximum number of times that an update is retried with a fresh read, where that is safe.
 const MAX_RETRIES: u32 = 5;
-/// The delay before the first retry. It doubles each time.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
 
 /// How to merge concurrent versions of a value.
 ///
@@ -105,7 +105,7 @@ pub enum TypedError {
         /// The deserialization error.
         cause: String,
     },
-    /// The value can't be serialized as JSON. Nothing was written.
+    /// The value can't be serialized as JSON, for example because it contains a NaN. Nothing was written.
     #[error("the value can't be written as JSON: {0}")]
     Value(String),
 }
@@ -167,9 +167,50 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
         Ok(self.client.delete(name, context, &self.options).await?)
     }
 
+    /// Like [`Self::get`] for any number of keys, in batches. Returns their values in the same order, or the
+    /// first error.
+    pub async fn get_many(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Found<T>>, TypedError>
+    where
+        T: Merge,
+    {
+        let names: Vec<_> = keys.iter().map(|key| self.object(key.as_ref())).collect();
+        let results = self.client.get_many(&names, &self.options).await;
+        let found = names.iter().zip(results).map(|(name, fetched)| {
+            let (values, context, versions) = self.decode(name.key, fetched?)?;
+            Ok(Found { value: merge_all(values), context, versions })
+        });
+        found.collect()
+    }
+
+    /// Like [`Self::put`] for any number of keys, in batches. It isn't atomic: each put has its own result, in
+    /// the same order. If a value can't be serialized, nothing is sent.
+    pub async fn put_many(
+        &self,
+        puts: &[(impl AsRef<[u8]>, T, Option<Context>)],
+    ) -> Result<Vec<Result<Written, ClientError>>, TypedError> {
+        let mut writes = Vec::with_capacity(puts.len());
+        for (key, value, context) in puts {
+            writes.push((self.object(key.as_ref()), Change::Put(encode(value)?), context.as_ref()));
+        }
+        Ok(self.client.write_many(&writes, &self.options).await)
+    }
+
+    /// Like [`Self::delete`] for any number of keys, in batches. It isn't atomic: each delete has its own
+    /// result, in the same order.
+    pub async fn delete_many(
+        &self,
+        deletes: &[(impl AsRef<[u8]>, Option<Context>)],
+    ) -> Vec<Result<Written, ClientError>> {
+        let mut writes = Vec::with_capacity(deletes.len());
+        for (key, context) in deletes {
+            writes.push((self.object(key.as_ref()), Change::Delete, context.as_ref()));
+        }
+        self.client.write_many(&writes, &self.options).await
+    }
+
     /// Performs a read-modify-write: merges the key's siblings, applies `change`, and replaces them with the
     /// result. A missing value starts as `T::default()`. Concurrent writes remain as siblings for the next
-    /// read to merge.
+    /// read to merge. Within a client and its clones, the updates of one key run one after another.
     ///
     /// A refused update is retried with a fresh read, within the deadline. An
     /// [indeterminate](crate::Outcome::Indeterminate) write is returned as an error instead, because only the
@@ -183,20 +224,19 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
         T: Merge + Default,
     {
         let key = key.as_ref();
-        let deadline =
-            Instant::now() + clamp_duration(self.options.timeout.unwrap_or(SERVER_TIMEOUT));
+        let turn =
+            self.client.queues().wait((self.name.clone(), Bytes::copy_from_slice(key))).await;
+        let deadline = Instant::now() + clamp_duration(self.options.server_timeout());
         let mut retries = 0;
         loop {
             match self.update_once(key, &mut change, deadline).await {
                 Err(TypedError::Client(error)) if can_retry(&error) && retries < MAX_RETRIES => {
-                    let backoff = INITIAL_BACKOFF * 2_u32.pow(retries);
-                    if Instant::now() + backoff >= deadline {
-                        return Err(error.into());
-                    }
-                    tokio::time::sleep(backoff).await;
+                    let (budget, backoff) = (&self.client.route().budget, jitter(backoff(retries)));
+                    let delay = budget.reserve(Instant::now(), backoff, deadline).ok_or(error)?;
+                    tokio::time::sleep(delay).await;
                     retries += 1;
                 }
-                result => return result,
+                result => return result.inspect(|_| turn.record_success()),
             }
         }
     }
@@ -221,7 +261,15 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
     }
 
     async fn read(&self, key: &[u8]) -> Result<(Vec<T>, Option<Context>, usize), TypedError> {
-        Ok(match self.client.get(self.object(key), &self.options).await? {
+        self.decode(key, self.client.get(self.object(key), &self.options).await?)
+    }
+
+    fn decode(
+        &self,
+        key: &[u8],
+        fetched: Fetched,
+    ) -> Result<(Vec<T>, Option<Context>, usize), TypedError> {
+        Ok(match fetched {
             Fetched::NotFound { context } => (Vec::new(), context, 0),
             Fetched::Object(object) => {
                 (vec![self.parse(key, &object.value)?], object.head.context, 1)
@@ -249,15 +297,22 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
         context: Option<&Context>,
         options: &RequestOptions,
     ) -> Result<Written, TypedError> {
-        let json =
-            serde_json::to_vec(value).map_err(|error| TypedError::Value(error.to_string()))?;
-        let object = NewObject {
-            value: json.into(),
-            content_type: Some(JSON.to_owned()),
-            ..NewObject::default()
-        };
+        let object = encode(value)?;
         Ok(self.client.put(self.object(key), object, context, options).await?)
     }
+}
+
+fn encode(value: &impl Serialize) -> Result<NewObject, TypedError> {
+    let invalid = |error: serde_json::Error| TypedError::Value(error.to_string());
+    let json = serde_json::to_vec(value).map_err(invalid)?;
+    if json.windows(4).any(|window| window == b"null") {
+        finite::check(value).map_err(invalid)?;
+    }
+    Ok(NewObject {
+        value: json.into(),
+        content_type: Some(JSON.to_owned()),
+        ..NewObject::default()
+    })
 }
 
 fn merge_all<T: Merge>(mut values: Vec<T>) -> Option<T> {

@@ -40,10 +40,8 @@ use crate::members::{order, page_query, with_scores};
 use crate::outcome::Effect;
 use crate::path::{Query, direct_path};
 use crate::ring::RingClient;
-use crate::route::{RetryPolicy, Route};
+use crate::route::{DEFAULT_TIMEOUT, RetryPolicy, Route};
 use crate::transport::{Call, Client, SERVER_TIMEOUT, problem};
-
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A typed object of any kind. [`Counter`], [`Set`], [`SortedSet`] and [`Map`] are more convenient wrappers.
 #[derive(Clone, Debug)]
@@ -82,10 +80,9 @@ pub struct Map(pub TypedObject);
 impl RingClient {
     /// Returns a handle to a typed object, without sending anything.
     pub fn typed(&self, bucket: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> TypedObject {
-        let route = Arc::new(Route::new(self.endpoints()));
         TypedObject {
             path: direct_path(bucket.as_ref(), key.as_ref()),
-            route,
+            route: Arc::clone(self.route()),
             timeout: DEFAULT_TIMEOUT,
         }
     }
@@ -466,14 +463,15 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::route::Balancing;
 
     #[tokio::test]
     async fn longer_timeout_outlasts_slow_update() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("it is bound").to_string();
-        let route = Route::new(&[Client::new(address.parse().expect("an endpoint"))]);
-        let object =
-            TypedObject { path: "/".into(), route: route.into(), timeout: Duration::from_mins(10) };
+        let route =
+            Route::new(&[Client::new(address.parse().expect("an endpoint"))], Balancing::Pinned);
+        let object = TypedObject { path: "/".into(), route, timeout: Duration::from_mins(10) };
         let node = async {
             let (mut stream, _) = listener.accept().await.expect("a connection");
             // An attempt with the default timeout ends after five seconds.

@@ -5,7 +5,8 @@ use std::error::Error;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use stator_client::{Bucket, Decided, Merge, RingClient, RingOptions};
+use stator_client::types::ScoreQuery;
+use stator_client::{Bucket, Decided, KeysQuery, Merge, RingClient, RingOptions};
 
 use super::markdown::Page;
 use crate::harness::{Node, read};
@@ -31,10 +32,25 @@ async fn samples(endpoint: &str) -> Result<(), Box<dyn Error>> {
     let (cart, _) = carts.update("alice", add_apples).await?;
     assert!(cart.items.contains("apples"));
 
+    let puts = ["bob", "carol"].map(|key| (key, cart.clone(), None));
+    for result in carts.put_many(&puts).await? {
+        result?;
+    }
+    let found = carts.get_many(&["bob", "dave"]).await?;
+    assert!(found[0].value.is_some() && found[1].value.is_none());
+
     let mut likes = client.counter("likes", "post-7").writer();
     likes.add(1).await?; // counts exactly once, whichever node fails
     client.set("followers", "bob").insert(["alice"]).await?;
     assert!(client.set("followers", "bob").contains("alice").await?);
+
+    let board = client.sorted_set("boards", "week-7");
+    board.add("ann", 50).await?;
+    board.add("bob", 70).await?;
+    let top = board.by_score(&ScoreQuery::top(10)).await?;
+    assert_eq!(top.members[0], ("bob".into(), 70.0));
+    assert_eq!(board.rank_from_top("ann").await?.map(|ann| ann.rank), Some(1));
+    assert_eq!(board.count(60.0..).await?, 1);
 
     let jobs = client.strong("strong.jobs");
     if let Some(lock) = jobs.lock("report", Duration::from_secs(30)).await? {
@@ -44,6 +60,13 @@ async fn samples(endpoint: &str) -> Result<(), Box<dyn Error>> {
     let version = jobs.get("leader").await?.map_or(0, |entry| entry.version);
     let decision = jobs.compare_and_set("leader", version, "worker 1").await?;
     assert!(matches!(decision, Decided::Done { .. }));
+
+    let settings = [("conflicts".into(), "lww".into()), ("ttl".into(), 1800.into())];
+    client.http().set_bucket(b"logins", &settings.into_iter().collect()).await?;
+
+    let keys = client.keys(b"carts", KeysQuery::default());
+    let mut keys = keys.with_start("alice").with_end("carol").descending();
+    assert_eq!(keys.next().await?.map(|entry| entry.key), Some("bob".into()));
 
     assert_eq!(client.counter("likes", "post-7").get().await?, 1);
     Ok(())

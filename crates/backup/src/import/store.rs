@@ -256,7 +256,7 @@ impl Store {
         else {
             return Ok(());
         };
-        let typed = RingClient::new(RingOptions::new(self.client.endpoint().clone()))
+        let typed = RingClient::pinned(RingOptions::new(self.client.endpoint().clone()))
             .typed(name.bucket, name.key);
         for update in parts.map(Update::with_members_of) {
             self.update(&typed, &update).await?;

@@ -22,7 +22,7 @@ use crate::error::ClientError;
 use crate::human;
 use crate::object::{
     Context, Fetched, Head, NewObject, Object, ObjectName, ReplicaCounts, RequestOptions, Sibling,
-    Siblings, Versions, Written, header_value,
+    Siblings, Versions, Written, header_value, whole_seconds,
 };
 use crate::transport::SERVER_TIMEOUT;
 
@@ -108,7 +108,7 @@ pub(crate) fn content(object: &NewObject) -> Result<Content, ClientError> {
 
 /// Validates the object's TTL and truncates it to whole seconds.
 pub(crate) fn ttl(object: &NewObject) -> Result<Option<Duration>, ClientError> {
-    match object.ttl.map(|ttl| ttl.as_secs()) {
+    match object.ttl.map(whole_seconds) {
         Some(0) => {
             let detail = "the time to live is too short: use whole seconds, at least 1".to_owned();
             Err(refused(kind(400, "ttl-invalid", "The time to live is invalid"), detail))

@@ -20,6 +20,7 @@ use crate::error::ClientError;
 use crate::human::clamp_duration;
 use crate::object::{RequestOptions, Versions, Written};
 use crate::outcome::Effect;
+use crate::retry::RetryBudget;
 use crate::transport::Client;
 
 #[derive(Debug)]
@@ -30,6 +31,7 @@ pub(crate) struct Inner {
     write_latencies: Latencies,
     pub(crate) readers: Readers,
     coordinators: Coordinators,
+    pub(crate) budget: RetryBudget,
     /// Used to spawn tasks that outlive the request that triggers them.
     this: std::sync::Weak<Self>,
 }
@@ -49,6 +51,7 @@ impl Inner {
         seeds: Vec<String>,
         endpoints: &[Client],
         coordinators: Coordinators,
+        budget: RetryBudget,
     ) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
             pool: Pool::new(
@@ -60,6 +63,7 @@ impl Inner {
             write_latencies: Latencies::default(),
             readers: Readers::default(),
             coordinators,
+            budget,
             this: this.clone(),
         })
     }

@@ -5,7 +5,7 @@
 //!                    │ not sent, or refused and safe: the next node, at once
 //!                    │ a slow read:                   the next node as well (a hedge)
 //!                    │ a write, sent but unanswered:  indeterminate, no other node is asked
-//!                    └ all nodes tried:               back off, then start over, until the deadline
+//!                    └ all nodes tried:               back off, then start over, within the deadline and the budget
 //! ```
 
 use std::time::{Duration, Instant};
@@ -22,6 +22,7 @@ use super::link::{LinkError, display_address};
 use crate::error::ClientError;
 use crate::native::inner::Inner;
 use crate::outcome::Effect;
+use crate::retry::jitter;
 
 /// How long to wait past the deadline, so that the node can report the outcome itself.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
@@ -66,15 +67,29 @@ impl Request<'_> {
         let (mut all_unreachable, mut rounds, mut backoff) = (true, 1, INITIAL_BACKOFF);
         loop {
             let (failure, retry) = match self.round(all_unreachable).await {
-                Ok(response) => return Ok(response),
+                Ok(response) => {
+                    self.inner.budget.record_success();
+                    return Ok(response);
+                }
                 Err(failure) => failure,
             };
             let is_exhausted = rounds == MAX_ROUNDS || Instant::now() + backoff >= self.deadline;
             if is_exhausted || retry != Retry::Anywhere {
                 return Err(failure);
             }
+            // A round that reached no node has added no load, and must not delay the fallback to HTTP.
+            let delay = if failure.all_unreachable {
+                Some(backoff)
+            } else {
+                self.inner.budget.reserve(
+                    Instant::now(),
+                    backoff + jitter(backoff / 2),
+                    self.deadline,
+                )
+            };
+            let Some(delay) = delay else { return Err(failure) };
             self.inner.refresh(None);
-            tokio::time::sleep(backoff).await;
+            tokio::time::sleep(delay).await;
             (all_unreachable, rounds, backoff) = (failure.all_unreachable, rounds + 1, 4 * backoff);
         }
     }

@@ -62,3 +62,10 @@ fn head_strips_metadata_prefix() {
     assert_eq!(head.meta, [("blake3".to_owned(), "00ff".to_owned())]);
     assert_eq!(head.context, Some(Context("c".to_owned())));
 }
+
+#[test]
+fn ttl_is_rounded_up() {
+    let ttls = [999, 1000, 1001].map(|millis| whole_seconds(Duration::from_millis(millis)));
+    assert_eq!(ttls, [0, 1, 2]);
+    assert_eq!(whole_seconds(Duration::MAX), u64::MAX);
+}

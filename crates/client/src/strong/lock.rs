@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -10,9 +11,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::{Conditions, Decided, StrongBucket};
 use crate::error::ClientError;
 use crate::human::clamp_duration;
-use crate::object::NewObject;
+use crate::object::{NewObject, whole_seconds};
+use crate::outcome::Effect;
 
-/// A key that is renewed until this handle is dropped, and expires soon afterwards.
+/// A key that is renewed until this handle is dropped, and then released in the background. If that fails, or
+/// the runtime ends first, the key expires.
 ///
 /// A process that is paused or partitioned can lose its lease without noticing at once. Use [`Lease::token`]
 /// to fence work that must not happen twice.
@@ -24,6 +27,8 @@ pub struct Lease {
     /// When the lease expires unless renewed, measured from before the request was sent.
     expires_at: watch::Receiver<Instant>,
     renewal: JoinHandle<()>,
+    /// Runs the release after a drop. `None` once that is unnecessary.
+    runtime: Option<Handle>,
 }
 
 /// A [`Lease`] used for mutual exclusion.
@@ -31,7 +36,8 @@ pub type Lock = Lease;
 
 impl StrongBucket {
     /// Acquires a lock, or returns `None` if it is already held. The lock is renewed in the background, and
-    /// expires `ttl` (at least one second) after the last renewal.
+    /// expires `ttl` (rounded up to whole seconds) after the last renewal. If this future is dropped, a lock
+    /// that it was about to get is released.
     pub async fn lock(
         &self,
         key: impl AsRef<[u8]>,
@@ -48,22 +54,34 @@ impl StrongBucket {
         ttl: Duration,
     ) -> Result<Option<Lease>, ClientError> {
         let key = Bytes::copy_from_slice(key.as_ref());
-        let ttl = Duration::from_secs(clamp_duration(ttl).as_secs().max(1));
+        let ttl = Duration::from_secs(whole_seconds(clamp_duration(ttl)).max(1));
         let object = NewObject { value: value.into(), ttl: Some(ttl), ..NewObject::default() };
         loop {
-            let sent_at = Instant::now();
-            let decision = self.put_if(&key, object.clone(), Conditions::version(0)).await?;
-            let Decided::Done { version } = decision else { return Ok(None) };
-            // The response was so late that the lease may already have expired.
-            if sent_at.elapsed() >= ttl {
-                self.delete_if(&key, Conditions::version(version)).await?;
-                continue;
+            // The task outlives a cancelled caller, and then drops the lease.
+            let task = tokio::spawn(self.clone().acquire(key.clone(), object.clone(), ttl));
+            let interrupted = |error| self.client.http().connection_error(&error, Effect::Write);
+            match task.await.map_err(interrupted)?? {
+                // The response was so late that the lease may already have expired.
+                Some(lease) if !lease.is_surely_held() => drop(lease.release().await?),
+                lease => return Ok(lease),
             }
-            let (expiry_tx, expires_at) = watch::channel(sent_at + ttl);
-            let bucket = self.clone().with_timeout(ttl);
-            let renewal = tokio::spawn(renew(bucket, key.clone(), version, ttl, expiry_tx));
-            return Ok(Some(Lease { bucket: self.clone(), key, version, expires_at, renewal }));
         }
+    }
+
+    async fn acquire(
+        self,
+        key: Bytes,
+        object: NewObject,
+        ttl: Duration,
+    ) -> Result<Option<Lease>, ClientError> {
+        let sent_at = Instant::now();
+        let decision = self.put_if(&key, object, Conditions::version(0)).await?;
+        let Decided::Done { version } = decision else { return Ok(None) };
+        let (expiry_tx, expires_at) = watch::channel(sent_at + ttl);
+        let bucket = self.clone().with_timeout(ttl);
+        let renewal = tokio::spawn(renew(bucket, key.clone(), version, ttl, expiry_tx));
+        let runtime = Some(Handle::current());
+        Ok(Some(Lease { bucket: self, key, version, expires_at, renewal, runtime }))
     }
 }
 
@@ -76,7 +94,7 @@ async fn renew(
 ) {
     loop {
         // Discover the other members, so that the lease survives a failure of the first node.
-        bucket.route.refresh().await;
+        bucket.client.route().refresh().await;
         sleep(ttl / 3).await;
         let sent_at = Instant::now();
         match bucket.renew(&key, version, ttl).await {
@@ -119,15 +137,20 @@ impl Lease {
     }
 
     /// Ends the lease. Returns whether it was still held.
-    pub async fn release(self) -> Result<bool, ClientError> {
+    pub async fn release(mut self) -> Result<bool, ClientError> {
         self.renewal.abort();
-        let decision = self.bucket.delete_if(&self.key, Conditions::version(self.version)).await?;
-        Ok(matches!(decision, Decided::Done { .. }))
+        let decision = self.bucket.delete_if(&self.key, Conditions::version(self.version)).await;
+        self.runtime = None;
+        Ok(matches!(decision?, Decided::Done { .. }))
     }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
         self.renewal.abort();
+        if let Some(runtime) = &self.runtime {
+            let (bucket, key, version) = (self.bucket.clone(), self.key.clone(), self.version);
+            runtime.spawn(async move { bucket.delete_if(key, Conditions::version(version)).await });
+        }
     }
 }

@@ -5,7 +5,7 @@ use tokio::net::TcpListener;
 
 use super::*;
 use crate::object::{Context, Fetched, NewObject, ObjectName, RequestOptions};
-use crate::route::{RetryPolicy, Route};
+use crate::route::{Balancing, RetryPolicy, Route};
 
 const NAME: ObjectName<'static> = ObjectName { bucket: b"carts", key: b"alice" };
 
@@ -67,7 +67,7 @@ async fn refused_retry_keeps_write_indeterminate() {
           {\"type\":\"/problems/forbidden\",\"title\":\"Forbidden\",\"status\":403,\"detail\":\"no\"}",
     ).await;
     let call = Call::write(Method::PUT, "/v1/kv/b/k".to_owned(), Bytes::new());
-    let route = Route::new(&[broken, denying]);
+    let route = Route::new(&[broken, denying], Balancing::Pinned);
     let result = route.send(call, RetryPolicy::Always, Duration::from_mins(2)).await;
     assert_eq!(result.expect_err("no success").outcome(), Outcome::Indeterminate);
 }

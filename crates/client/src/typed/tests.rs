@@ -146,3 +146,40 @@ async fn value_of_wrong_type_is_not_overwritten() {
     assert!(matches!(&error, TypedError::Stored { key, .. } if key == "carts/alice"), "{error}");
     assert!(written_carts(&fakes[0]).is_empty());
 }
+
+#[tokio::test]
+async fn updates_of_one_key_do_not_overlap() {
+    let fakes = cluster(1).await;
+    set_responses(&fakes[0], object_with(&[Some("[]")]), || Ok(ack()));
+    let options =
+        RequestOptions { timeout: Some(Duration::from_secs(10)), ..RequestOptions::default() };
+    let client = fake::client(&fakes[0].address, key());
+    let buckets = [(); 3].map(|()| client.bucket("carts").with_options(options.clone()));
+    let updates = buckets.iter().map(|carts| carts.update("alice", add_c));
+    futures_util::future::try_join_all(updates).await.expect("they are written");
+    let is_get = |request: &CallRequest| matches!(request, CallRequest::Get { .. });
+    assert_eq!(fakes[0].requests().iter().map(is_get).collect::<Vec<_>>(), [true, false].repeat(3));
+}
+
+#[test]
+fn numbers_that_json_lacks_are_refused() {
+    #[derive(Serialize)]
+    struct Reading {
+        values: Vec<(u128, Option<f32>)>,
+    }
+    let reading = |value| encode(&Reading { values: vec![(1, None), (2, Some(value))] });
+    assert_eq!(reading(0.5).expect("JSON").value, r#"{"values":[[1,null],[2,0.5]]}"#);
+    for value in [f32::NAN, f32::NEG_INFINITY] {
+        assert!(matches!(reading(value), Err(TypedError::Value(_))), "{value}");
+    }
+}
+
+#[test]
+fn futures_are_send() {
+    fn assert_send(_: impl Send) {}
+    let carts: Bucket<Cart> = fake::client("127.0.0.1:1", key()).bucket("carts");
+    assert_send(carts.update("alice", add_c));
+    assert_send(carts.get_many(&["alice"]));
+    assert_send(carts.put_many(&[("alice", Cart::default(), None)]));
+    assert_send(carts.delete_many(&[("alice", None)]));
+}

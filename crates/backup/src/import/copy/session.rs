@@ -138,7 +138,7 @@ impl<'a, P: Progress> Session<'a, P> {
         }
         let mut store = Store::new(client.clone(), Buckets::One);
         store.operation = "copy";
-        let ring = RingClient::new(RingOptions::new(client.endpoint().clone()));
+        let ring = RingClient::pinned(RingOptions::new(client.endpoint().clone()));
         let strong = copy.target.starts_with(b"strong.").then(|| ring.strong(copy.target.clone()));
         // A small cluster has fewer replicas than `n`.
         let members = client

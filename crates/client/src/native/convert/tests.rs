@@ -126,7 +126,7 @@ fn timeout_and_ttl_are_validated_as_over_http() {
         assert!(error.to_string().contains("1 to 10000"), "{error}");
     }
     let ttl_millis = |ttl| ttl_of(Duration::from_millis(ttl));
-    assert_eq!(ttl_millis(1999).expect("whole seconds"), Some(Duration::from_secs(1)));
+    assert_eq!(ttl_millis(1999).expect("whole seconds"), Some(Duration::from_secs(2)));
     assert!(ttl_millis(999).is_err());
 }
 

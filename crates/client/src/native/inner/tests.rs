@@ -8,7 +8,8 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Shared client state, seeded with the first node's address.
 fn inner(fakes: &[FakeNode]) -> Arc<Inner> {
-    Inner::new(key(), vec![fakes[0].address.clone()], &[], Coordinators::Replicas)
+    let budget = RetryBudget::new(Instant::now());
+    Inner::new(key(), vec![fakes[0].address.clone()], &[], Coordinators::Replicas, budget)
 }
 
 async fn delete(inner: &Inner, timeout: Duration) -> Result<SourcedResponse, Failure> {

@@ -1,0 +1,92 @@
+//! The Rust client over HTTP, against real nodes: load balancing, batches and cancellation.
+
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use stator_client::{Change, Fetched, NewObject, ObjectName, Outcome, RingClient, RingOptions};
+
+use crate::harness::{Cluster, Node, Request, wait_until};
+use crate::native::{long_timeout, runtime};
+
+fn options(node: &Node) -> RingOptions {
+    RingOptions::new(node.api().endpoint().clone())
+}
+
+#[test]
+fn requests_spread_over_members_unless_pinned() {
+    let (mut cluster, runtime) = (Cluster::three(), runtime());
+    let seed = options(&cluster.nodes[0]);
+    let (spread, pinned) = (RingClient::new(seed.clone()), RingClient::pinned(seed));
+    let get = |client: &RingClient, bucket: &str| {
+        let name = ObjectName { bucket: bucket.as_bytes(), key: b"key" };
+        runtime.block_on(client.get(name, &long_timeout())).expect("a node responds");
+    };
+    let nodes_used = |bucket: &str| {
+        let label = format!("stator_bucket_requests_total{{bucket=\"{bucket}\"");
+        let pages = cluster.nodes.iter().map(|node| node.send(&Request::get("/metrics")).body);
+        pages.filter(|page| String::from_utf8_lossy(page).contains(&label)).count()
+    };
+    for bucket in ["spread", "pinned"] {
+        let put = Request::put(format!("/v1/kv/{bucket}/key?w=3"), "");
+        assert_eq!(cluster.nodes[0].send(&put).status, 204);
+    }
+    wait_until("all nodes get requests", || {
+        get(&spread, "spread");
+        get(&pinned, "pinned");
+        (nodes_used("spread") == 3).then_some(())
+    });
+    assert_eq!(nodes_used("pinned"), 1);
+    cluster.nodes[0].kill();
+    (0..6).for_each(|_| get(&spread, "spread"));
+}
+
+#[tokio::test]
+async fn batches_keep_values_and_report_each_result() {
+    let (_dir, node) = Node::standalone(&[]);
+    let (client, options) = (RingClient::new(options(&node)), long_timeout());
+    let keys: Vec<Vec<u8>> =
+        (0..1001_u16).map(|number| [&b"%/"[..], &number.to_be_bytes()].concat()).collect();
+    let names: Vec<_> = keys.iter().map(|key| ObjectName { bucket: b"many", key }).collect();
+    let meta = vec![("colour".to_owned(), "red".to_owned())];
+    let put = |value: &[u8], ttl| {
+        let (value, ttl) = (value.to_vec().into(), Some(ttl));
+        Change::Put(NewObject { value, content_type: None, meta: meta.clone(), ttl })
+    };
+    let day = Duration::from_hours(24);
+    let mut writes: Vec<_> = names.iter().map(|&name| (name, put(name.key, day), None)).collect();
+    writes[0].1 = put(b"invalid", Duration::ZERO);
+    writes.push((names[1], put(b"sibling", day), None));
+    let mut written = client.write_many(&writes, &options).await;
+    assert_eq!(written.remove(0).expect_err("no time to live").outcome(), Outcome::Refused);
+    let written: Vec<_> = written.into_iter().collect::<Result<_, _>>().expect("they are written");
+    assert_eq!(written[1].replicas.acked, 1);
+    let delete = [(names[2], Change::Delete, written[1].context.as_ref())];
+    client.write_many(&delete, &options).await.remove(0).expect("it is deleted");
+
+    let fetched = client.get_many(&names, &options).await;
+    assert_eq!(fetched.len(), names.len());
+    for (index, fetched) in fetched.into_iter().enumerate() {
+        match (index, fetched.expect("it is read")) {
+            (0 | 2, Fetched::NotFound { .. }) => {}
+            (1, Fetched::Siblings(conflict)) => assert_eq!(conflict.siblings.len(), 2),
+            (3.., Fetched::Object(object)) => {
+                assert_eq!((&*object.value, &object.head.meta), (names[index].key, &meta));
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn cancelled_acquisition_releases_lock() {
+    const TTL: Duration = Duration::from_hours(24);
+    let ((_dir, node), runtime) = (Node::standalone(&[]), runtime());
+    let client = RingClient::new(options(&node));
+    let jobs = client.strong("strong.jobs").with_timeout(Duration::from_mins(2));
+    runtime.block_on(async { drop(jobs.lock("report", TTL).now_or_never()) });
+    wait_until("the cancelled request takes the lock", || {
+        let name = ObjectName { bucket: b"strong.jobs", key: b"report" };
+        runtime.block_on(client.http().tokens(name)).ok().filter(|tokens| tokens.version > 0)
+    });
+    wait_until("the lock is free", || runtime.block_on(jobs.lock("report", TTL)).ok().flatten());
+}
