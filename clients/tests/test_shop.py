@@ -56,7 +56,7 @@ def test_nothing_is_oversold_or_lost_under_faults(tmp_path):
             carts[customer] = {}
             for sku in choices.choice([["plenty"], ["plenty", "scarce"], ["scarce"]]):
                 try:
-                    shops[0].add_to_cart(customer, sku, quantity := choices.randint(1, 2))
+                    shops[0].add_to_cart(customer, sku, quantity := choices.randint(2, 3))
                     carts[customer][sku] = quantity
                 except (stator.UnavailableError, stator.IndeterminateError) as error:
                     errors.append(error)
@@ -66,10 +66,11 @@ def test_nothing_is_oversold_or_lost_under_faults(tmp_path):
             orders[customer] = {order_id: first}
 
     def sell_some():
-        supplied["scarce"] += 4
+        supplied["scarce"] += 5
         shop.supply("scarce", supplied["scarce"])
         before = len(orders)
         eventually(lambda: len(orders) > before + 12 or any(buyer.done() for buyer in buyers))
+        assert example.units_left(shop.stock("scarce")) >= 0
 
     @contextlib.contextmanager
     def killed(node):
