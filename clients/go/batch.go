@@ -184,7 +184,7 @@ func (b *Bucket[T]) writeBatches(ctx context.Context, operations []*operation, o
 		}
 	}
 	route := b.client.route
-	route.executeBatch(ctx, b.quorums.query().with(query{"region_confirms": route.regionConfirms.parameter()}), operations)
+	route.executeBatch(ctx, route.forWrite(b.name, b.quorums.query()), operations)
 	return nil
 }
 

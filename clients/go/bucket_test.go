@@ -84,6 +84,24 @@ func TestMistakesAreRefusedWithoutARequest(t *testing.T) {
 	}
 }
 
+func TestRegionConfirmsApplyToWritesOfManyKeys(t *testing.T) {
+	var confirmed atomic.Int32
+	client := connect(t, startMock(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Query().Get("region_confirms") == "all" {
+			confirmed.Add(1)
+		}
+		w.WriteHeader(http.StatusUnprocessableEntity)
+	}))
+	client.route.regionConfirms = All
+	for name, want := range map[string]int32{"b": 2, "strong.b": 0} {
+		NewBucket[int](client, name).DeletePrefix(background, "k", nil)
+		NewBucket[int](client, name).DeleteMany(background, []string{"k"}, Blind())
+		if got := confirmed.Swap(0); got != want {
+			t.Errorf("%s: %d requests had region_confirms, want %d", name, got, want)
+		}
+	}
+}
+
 func TestPropertiesSendOnlyTheirChanges(t *testing.T) {
 	changes, _ := Properties{R: Majority, PW: None, W: 2, TTL: 1001 * time.Millisecond, MaxBytes: None}.changes()
 	const want = `{"max_bytes":null,"pw":0,"r":"quorum","ttl":2,"w":2}`

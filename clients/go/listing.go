@@ -130,7 +130,7 @@ func (b *Bucket[T]) DeletePrefix(ctx context.Context, prefix string, progress fu
 	timeout := b.client.route.timeout
 	deletion := &stream{client: b.client, maxSilence: timeout, maxSilenceLimit: timeout}
 	deletion.nextRequest = func() (request, error) {
-		path, err := target("kv", b.name, b.quorums.query().with(query{"prefix": prefix}))
+		path, err := target("kv", b.name, b.client.route.forWrite(b.name, b.quorums.query().with(query{"prefix": prefix})))
 		return request{method: http.MethodDelete, target: path}, err
 	}
 	deletion.receive = func(report *line) (bool, error) {

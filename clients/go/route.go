@@ -157,10 +157,18 @@ func (r *route) probeDueNode(ctx context.Context, timeout time.Duration) {
 	}
 }
 
+// forWrite adds the parameters that the client gives every write of a bucket.
+func (r *route) forWrite(bucket string, parameters query) query {
+	if isStrong(bucket) {
+		return parameters
+	}
+	return parameters.with(query{"region_confirms": r.regionConfirms.parameter()})
+}
+
 // sendTo sends a request for an object.
 func (r *route) sendTo(ctx context.Context, to object, parameters query, req request) (response, error) {
-	if req.isWrite() && !isStrong(to.bucket) {
-		parameters = parameters.with(query{"region_confirms": r.regionConfirms.parameter()})
+	if req.isWrite() {
+		parameters = r.forWrite(to.bucket, parameters)
 	}
 	var err error
 	if req.target, err = to.target(parameters); err != nil {
