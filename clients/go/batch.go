@@ -223,8 +223,8 @@ func (r *route) executeChunk(ctx context.Context, target string, pending []*oper
 	isWrite := pending[0].Op != "get"
 	attempts := r.newAttempts(ctx, r.timeout)
 	for r.ended(ctx) == nil {
-		body, _ := json.Marshal(pending) // Strings and integers can't fail.
-		req := request{method: http.MethodPost, target: target, headers: headers{"content-type": "application/json"}, body: body}
+		req := request{method: http.MethodPost, target: target, headers: headers{"content-type": "application/json"}}
+		req.body, _ = json.Marshal(pending) // Strings and integers can't fail.
 		result := attempts.send(ctx, req)
 		var document struct{ Results []batchResult }
 		isAnswer := result.answers(req)

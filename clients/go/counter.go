@@ -37,7 +37,8 @@ func (c *Counter) Get(ctx context.Context) (int64, error) {
 	}
 	total, err := strconv.ParseInt(string(document), 10, 64)
 	if err != nil {
-		return 0, newError(ErrDecode, "%v is %s, which isn't an int64: read it from a Bucket[json.Number]", c.object, document)
+		const format = "%v is %s, which isn't an int64: read it from a Bucket[json.Number]"
+		return 0, newError(ErrDecode, format, c.object, document)
 	}
 	return total, nil
 }

@@ -153,8 +153,8 @@ func (f *feed[T]) assembled(eventType EventType, whole *assembly) (Event[T], err
 }
 
 func membersEvent[T any](next *line) (event Event[T], err error) {
-	event = Event[T]{Type: EventMembers, Key: next.Key, Kind: kindOf(next.Value), Removed: convertAll(next.Removed, unescape)}
-	switch event.Kind {
+	event = Event[T]{Type: EventMembers, Key: next.Key, Removed: convertAll(next.Removed, unescape)}
+	switch event.Kind = kindOf(next.Value); event.Kind {
 	case KindSet:
 		event.Members, err = decodeSet(next.Value)
 	case KindSortedSet:

@@ -7,7 +7,6 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 )
@@ -181,7 +180,7 @@ func (r *route) sendTo(ctx context.Context, to object, parameters query, req req
 func (r *route) send(ctx context.Context, req request, timeout time.Duration) (response, error) {
 	for name, value := range req.headers {
 		if !isPrintableASCII(value) {
-			return response{}, invalid("%q can't be sent as %s: use printable ASCII", value, strings.TrimPrefix(name, "stator-"))
+			return response{}, invalid("%q can't be sent as the header %s: use printable ASCII", value, name)
 		}
 	}
 	attempts := r.newAttempts(ctx, timeout)
