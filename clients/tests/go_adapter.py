@@ -41,7 +41,8 @@ def build():
             shutil.copy(bridge / "seam.go.in", COPY / "go/seam.go")
             module = shutil.copytree(bridge, COPY / "tests/bridge")
             go("vet", ".", cwd=module)
-            go("build", "-race", "-o", binary, ".", cwd=module)
+            # With the race detector in the JSON parser, a collection of 64 MiB takes minutes.
+            go("build", "-race", "-gcflags=encoding/json=-race=false", "-o", binary, ".", cwd=module)
             (COPY / "stamp").write_text(stamp)
     return binary
 

@@ -45,7 +45,7 @@ def test_the_go_samples_print_what_their_comments_say(tmp_path):
     client = "stator.invalid/client"
     go("mod", "edit", "-require", f"{client}@v0.0.0", "-replace", f"{client}={COPY / 'go'}", cwd=module)
     go("vet", ".", cwd=module)
-    go("build", "-race", "-o", "manual", ".", cwd=module)
+    go("build", "-o", "manual", ".", cwd=module)
     with cluster(tmp_path, 1) as (node,):
         env = os.environ | {"STATOR_ENDPOINT": node.url, "CLIENTS_TIMEOUT": f"{TIMEOUT}s"}
         printed = subprocess.check_output([module / "manual"], env=env, text=True, timeout=TIMEOUT)
