@@ -239,7 +239,8 @@ fn forced_recovery_in_a_region_that_is_being_filled_needs_consent() {
     let version = version_to_commit(&plan).expect("a plan");
     assert_success(&cluster.nodes[0].cli(&["cluster", "commit", "--version", &version]));
     wait_until("n2 is a member", || {
-        (Cluster::document(&cluster.nodes[1])?["ring_version"].to_string() == version).then_some(())
+        let actual = Cluster::document(&cluster.nodes[1])?["ring_version"].as_u64()?;
+        (version.parse() == Ok(actual)).then_some(())
     });
     cluster.nodes[0].kill();
     wait_until("n1 is down", || {

@@ -49,7 +49,7 @@ impl Ranks {
         match &range.after {
             Some(after) if range.is_descending => end = end.min(self.tree.rank(after)),
             Some(after) => {
-                start = start.max(self.tree.rank(after) + usize::from(self.tree.contains(after)))
+                start = start.max(self.tree.rank(after) + usize::from(self.tree.contains(after)));
             }
             None => {}
         }

@@ -16,8 +16,8 @@ fn name(member: usize) -> Bytes {
     format!("m{member}").into()
 }
 
-fn score(number: usize) -> Option<Update> {
-    Some(Update::Set(Document::Register(number.to_string().into())))
+fn score(number: usize) -> Update {
+    Update::Set(Document::Register(number.to_string().into()))
 }
 
 #[test]
@@ -25,13 +25,13 @@ fn ranks_are_exact_while_replicas_differ() {
     let divergent_runs = Cell::new(0);
     run_drill(3, 1, |drill| {
         let board = key("default", "board");
-        let members = (0..200).map(|member| (name(member), score(member / 4)));
+        let members = (0..200).map(|member| (name(member), Some(score(member / 4))));
         drill.update(0, &board, Update::Scores(members.collect()), Expiry::Never);
         drill.wait(1);
         drill.split(&[2], 3);
         let changes = [
-            (0, [(3, score(45)), (100, None), (150, Some(add(1))), (200, score(0))]),
-            (2, [(199, score(1)), (20, None), (150, Some(add(2))), (201, score(25))]),
+            (0, [(3, Some(score(45))), (100, None), (150, Some(add(1))), (200, Some(score(0)))]),
+            (2, [(199, Some(score(1))), (20, None), (150, Some(add(2))), (201, Some(score(25)))]),
         ];
         for (node, changes) in changes {
             let update =

@@ -247,7 +247,7 @@ fn skipped_empty_collection_stays_empty_without_its_region() {
         let members = |is_present| Update::Members([("a".into(), is_present)].into());
         drill.update(0, &set, members(true), Expiry::Never);
         write_in_first_region_only(drill, |drill| {
-            drill.update(0, &set, members(false), Expiry::Never)
+            drill.update(0, &set, members(false), Expiry::Never);
         });
         assert_eq!(drill.get(3, &set).as_deref(), Ok(r#"["a"]"#));
         let confirmed = command(drill, 0, &set, async |db, key| {
