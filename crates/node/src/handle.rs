@@ -188,7 +188,7 @@ impl NodeHandle {
     /// Executes an operator's request. It completes within `time_limit`, capped at [`Deadline::MAX_TIMEOUT`].
     pub async fn admin(&self, request: AdminRequest, time_limit: Duration) -> AdminResult {
         let shared = &self.shared;
-        if request == AdminRequest::Recover {
+        if matches!(request, AdminRequest::Recover | AdminRequest::RecoverReviewed(_)) {
             // Membership would mistake peers with a different secret for dead ones.
             let mismatched_peers = shared.me.secret_mismatch.peers();
             if !mismatched_peers.is_empty() {

@@ -169,6 +169,7 @@ impl ClientLimits {
             | AdminRequest::Cancel(_)
             | AdminRequest::Discard
             | AdminRequest::Recover
+            | AdminRequest::RecoverReviewed(_)
             | AdminRequest::ChangeUser(_)
             | AdminRequest::RemoveUser(_)
             | AdminRequest::ResetAccess

@@ -56,6 +56,9 @@ pub enum AdminRequest {
     /// Recovers from the loss of a majority by removing all unreachable members, so that the rest can
     /// continue.
     Recover,
+    /// Like [`Self::Recover`], but removes only nodes of this set, whose loss was assessed. A node that has
+    /// failed since then may have the last copy of some data.
+    RecoverReviewed(BTreeSet<NodeId>),
     /// Returns a bucket's properties.
     Bucket(BucketName),
     /// Lists all buckets by querying every member.

@@ -253,7 +253,9 @@ pub(super) fn describe_change(request: &AdminRequest) -> Option<String> {
         AdminRequest::GiveUp(node) => format!("give up node {node}"),
         AdminRequest::Cancel(version) => format!("cancel the change to ring {}", version.0),
         AdminRequest::Discard => "discard staged changes".to_owned(),
-        AdminRequest::Recover => "continue without a majority".to_owned(),
+        AdminRequest::Recover | AdminRequest::RecoverReviewed(_) => {
+            "continue without a majority".to_owned()
+        }
         AdminRequest::SetBucket { bucket, .. } => format!("set properties of bucket {bucket}"),
         AdminRequest::DropBucket(bucket) => format!("drop bucket {bucket}"),
         AdminRequest::MakeStrong(database) => format!("make Redis database {database} strong"),

@@ -167,8 +167,8 @@ pub(super) async fn recover(api: SharedApi, request: Request) -> HandlerResult {
                       send {\"force\": true} if they are gone for good";
         return Err(Problem::new(kind::BODY_MALFORMED, detail));
     }
-    refills::check_recovery(&api, &change::parse_give_up(&document)?).await?;
-    let document = commit_response(api.administer(AdminRequest::Recover, timeout).await?)?;
+    let request = refills::check_recovery(&api, &change::parse_give_up(&document)?).await?;
+    let document = commit_response(api.administer(request, timeout).await?)?;
     Ok(json::response(StatusCode::ACCEPTED, &document))
 }
 

@@ -76,7 +76,10 @@ impl Membership {
             AdminRequest::CommitReviewed { version, digest, give_up } => {
                 return self.commit(id, version, Some(digest), &give_up, deadline).map(|()| None);
             }
-            AdminRequest::Recover => return self.recover(id, deadline).map(|()| None),
+            AdminRequest::Recover => return self.recover(id, None, deadline).map(|()| None),
+            AdminRequest::RecoverReviewed(nodes) => {
+                return self.recover(id, Some(&nodes), deadline).map(|()| None);
+            }
             AdminRequest::Stage { node, change: StagedChange::RemoveDead }
                 if self.facts.facts().is_leaving(node) =>
             {

@@ -21,21 +21,27 @@ use crate::time::Deadline;
 impl Membership {
     /// Removes all unreachable members. If partitions are moving, only declares those members dead, so that
     /// the change can finish without them. If it must be cancelled instead, a later call forces that ring.
-    pub(super) fn recover(&mut self, id: AdminId, deadline: Deadline) -> Result<(), AdminError> {
+    pub(super) fn recover(
+        &mut self,
+        id: AdminId,
+        reviewed: Option<&BTreeSet<NodeId>>,
+        deadline: Deadline,
+    ) -> Result<(), AdminError> {
         // Leavers may be the only survivors, for example when a single node was being replaced.
         let (facts, me) = (self.facts.facts(), self.config.me);
         let dead = facts.dead();
         let is_leaver = facts.is_leaving(me) && !dead.contains(&me) && !self.is_expelled;
         let ring = if is_leaver { self.facts.ring() } else { self.ring_as_member() };
         let ring = ring.cloned().ok_or(AdminError::NotMember)?;
+        let is_down =
+            |node| self.is_down(node) && reviewed.is_none_or(|nodes| nodes.contains(&node));
         let (down, live): (Vec<NodeId>, Vec<NodeId>) =
-            ring.members.keys().partition(|node| self.is_down(**node) || ring.dead.contains(node));
+            ring.members.keys().partition(|node| is_down(**node) || ring.dead.contains(node));
         if live.len() >= ring.majority() {
             return Err(self.majority_alive_error(live, ring.majority()));
         }
         let mut next = if self.is_change_in_progress() {
-            let leavers =
-                self.peers.all().filter(|&node| facts.is_leaving(node) && self.is_down(node));
+            let leavers = self.peers.all().filter(|&node| facts.is_leaving(node) && is_down(node));
             // Without a live member, nobody else could declare a leaver dead.
             let down: BTreeSet<NodeId> = leavers.filter(|_| live.is_empty()).chain(down).collect();
             let Some(next) = self.cancelling_ring().filter(|_| down.is_subset(&dead)) else {

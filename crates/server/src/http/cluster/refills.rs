@@ -86,14 +86,16 @@ pub(in crate::http) async fn check_commit(
 }
 
 /// Like [`check_commit`], for a forced recovery. With one region, `force` itself accepts that loss.
+/// Returns the request that removes only the nodes that were checked.
 pub(super) async fn check_recovery(
     api: &ApiState,
     accepted: &BTreeSet<String>,
-) -> Result<(), Problem> {
+) -> Result<AdminRequest, Problem> {
     let view = api.backend.view();
     let down = view.suspected.iter().filter(|(_, suspicion)| **suspicion == Suspicion::Down);
     let down: BTreeSet<NodeId> = down.map(|(node, _)| *node).collect();
-    check_dead(api, &(&down - &view.dead), accepted).await
+    check_dead(api, &(&down - &view.dead), accepted).await?;
+    Ok(AdminRequest::RecoverReviewed(down))
 }
 
 /// Stages a change. The removal of a leaving node needs no commit, so it is checked here.

@@ -254,6 +254,9 @@ fn recovery_unblocks_change_in_progress() {
         world.kill(id(number));
     }
     world.run(Duration::from_mins(1));
+    // Node 5 has failed after the review, and counts as alive.
+    let outdated = world.call(id(1), AdminRequest::RecoverReviewed([id(3), id(4)].into()));
+    assert_refused(&outdated, |error| matches!(error, AdminError::MajorityAlive { .. }));
     let names = ["n3", "n4", "n5"].map(str::to_owned).to_vec();
     assert_eq!(world.call(id(1), AdminRequest::Recover), Ok(AdminResponse::DeclaredDead { names }));
     world.stalled_nodes.clear();
