@@ -234,6 +234,8 @@ pub struct World {
     forgotten_writes: BTreeMap<(usize, usize), usize>,
     /// Pending calls that need a majority, whose size depends on the ring.
     majority_calls: BTreeSet<CallId>,
+    /// Writes with `region_confirms=all`.
+    all_regions_calls: BTreeSet<CallId>,
     /// Calls that were forwarded to another node.
     forwarded: BTreeSet<CallId>,
     /// For each pending get, the writes that all primaries had when it started.
@@ -499,6 +501,7 @@ impl World {
             damaged: BTreeMap::new(),
             forgotten_writes: BTreeMap::new(),
             majority_calls: BTreeSet::new(),
+            all_regions_calls: BTreeSet::new(),
             forwarded: BTreeSet::new(),
             expected_reads: BTreeMap::new(),
             deadlines: BTreeMap::new(),

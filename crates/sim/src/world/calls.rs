@@ -122,6 +122,9 @@ impl World {
             None => (None, Seen::default()),
         };
         let call = self.history.start_write(start, kind, required_acks, &seen);
+        if quorum.region_confirms == Some(Level::All) {
+            self.all_regions_calls.insert(call);
+        }
         if quorum.w.or(properties.mutable.quorum.w) == Some(Level::Quorum) {
             self.majority_calls.insert(call);
         }

@@ -86,6 +86,16 @@ impl World {
         if self.layout.region_in(&self.layout.ring, self.history.call(call).site).is_none() {
             return;
         }
+        // Nor one that waits for such a region (seeds 156 and 200).
+        let most_regions = self.rings_in_use().map(|ring| ring.regions.len()).max().unwrap_or(1);
+        let needed_regions = if self.all_regions_calls.contains(&call) {
+            most_regions
+        } else {
+            usize::from(self.history.keys[key].writes[index].quorum.regions)
+        };
+        if (self.layout.ring.regions.len() + 1..=most_regions).contains(&needed_regions) {
+            return;
+        }
         let owners = self.owners_in_use(partition);
         let is_early = self.deadlines.get(&call).is_some_and(|&deadline| self.now < deadline);
         let is_relevant = |node: &usize| {
