@@ -34,6 +34,20 @@ def test_the_tour_can_be_repeated(node):
         assert f"[('books/dynamo', {5.0 * run}), ('mugs/ring', {3.0 * run}), ('books/paxos', {1.0 * run})]" in output
 
 
+def test_two_orders_of_one_cart_leave_later_items_alone(node, name):
+    shop = example.Shop(db := stator.Client(node.url, timeout=TIMEOUT))
+    shop.supply(name, 2)
+    shop.add_to_cart(name, name)
+    # Another tab has read the same cart, and is about to decide its order.
+    late = {"lines": db.map("shop-carts", name).get(), "state": "pending"}
+    db.bucket("strong.shop-orders").put(f"{name}/late", late)
+    # The tour shares this node, and checks its sales rank.
+    shop._sales = db.sorted_set(name, "sales")
+    assert [shop.order(name, order_id)["state"] for order_id in ("first", "late")] == ["accepted"] * 2
+    shop.add_to_cart(name, name)
+    assert shop.cart(name) == {name: 1}
+
+
 @pytest.mark.skipif(sys.platform != "linux", reason="finds the ends of connections in /proc")
 def test_nothing_is_oversold_or_lost_under_faults(tmp_path):
     stop, orders, carts, errors = threading.Event(), {}, {}, []
@@ -102,9 +116,9 @@ def test_nothing_is_oversold_or_lost_under_faults(tmp_path):
         for customer, placed in orders.items():
             assert shop.history(customer) == placed
             (found,) = placed.values()
-            bought = Counter(found["items"] if found["state"] == "accepted" else {})
+            bought = Counter(example.units_by_sku(found["lines"]) if found["state"] == "accepted" else {})
             sold += bought
-            in_cart = Counter(db.bucket("shop-carts", r=3).get(customer).value)
+            in_cart = Counter(example.units_by_sku(db.bucket("shop-carts", r=3).get(customer).value or {}))
             assert bought + in_cart >= Counter(carts[customer]), customer
         ranked = dict(shop.best_sellers())
         for sku, total in supplied.items():

@@ -4,10 +4,12 @@
 """
 
 import secrets
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Literal, TypedDict
+from urllib.parse import quote
 
 import stator
 
@@ -24,7 +26,8 @@ class Stock(TypedDict):
 
 
 class Order(TypedDict):
-    items: dict[str, int]
+    lines: dict[str, int]
+    """As in the cart."""
     state: Literal["pending", "accepted", "rejected"]
 
 
@@ -38,6 +41,18 @@ class SoldOutError(Exception):
 def new_order_id() -> str:
     """Ids sort by time. Create one with the checkout page, so that a second click repeats the same order."""
     return f"{datetime.now(UTC):%Y%m%dT%H%M%S.%f}-{secrets.token_hex(4)}"
+
+
+def units_by_sku(lines: dict[str, int]) -> dict[str, int]:
+    units: Counter[str] = Counter()
+    for line, quantity in sorted(lines.items()):
+        units[line.rpartition("#")[0]] += quantity
+    return dict(units)
+
+
+def orders_of(customer: str) -> str:
+    """The prefix of a customer's orders. Without the escaping, "bob/" would also cover the customer "bob/x"."""
+    return quote(customer, safe="") + "/"
 
 
 def units_left(stock: Stock) -> int:
@@ -62,14 +77,20 @@ class Shop:
         listed = self._products.entries(prefix=f"{category}/")
         return {item.key: product for item in listed if (product := item.entry.value)}
 
-    # A cart is a map of counters, so it takes writes on both sides of a network partition.
+    # A cart is a map, so it takes writes on both sides of a network partition.
 
     def add_to_cart(self, customer: str, sku: str, quantity: int = 1) -> None:
-        self._db.map("shop-carts", customer).add(sku, quantity)
+        """Each addition is a line of its own, so that an order removes exactly the units that it has seen."""
+        if quantity < 1:
+            raise ValueError("the quantity must be at least 1")
+        self._db.map("shop-carts", customer).set({f"{sku}#{secrets.token_hex(8)}": quantity})
 
     def cart(self, customer: str) -> dict[str, int]:
+        return units_by_sku(self._lines(customer))
+
+    def _lines(self, customer: str) -> dict[str, int]:
         fields = self._db.map("shop-carts", customer).get()
-        return {sku: quantity for sku, quantity in fields.items() if isinstance(quantity, int) and quantity > 0}
+        return {line: quantity for line, quantity in fields.items() if isinstance(quantity, int)}
 
     # Stock must never go below zero, which needs a strong key.
 
@@ -106,40 +127,40 @@ class Shop:
 
     def order(self, customer: str, order_id: str) -> Order:
         """Orders the cart. After a `StatorError`, call it again with the same id: it continues where it stopped."""
-        key = f"{customer}/{order_id}"
+        key = orders_of(customer) + order_id
         while (entry := self._orders.get(key)).value is None or entry.value["state"] == "pending":
             # If a second click is ahead of this one, the loop reads its result.
             with suppress(stator.ConditionFailedError):
                 if entry.value is None:
-                    self._orders.put(key, Order(items=self.cart(customer), state="pending"), if_version=0)
+                    self._orders.put(key, Order(lines=self._lines(customer), state="pending"), if_version=0)
                 else:
-                    self._decide(customer, key, entry.value["items"], entry.version)
-        if entry.value["state"] == "rejected":
-            for sku in entry.value["items"]:
+                    self._decide(key, entry.value["lines"], entry.version)
+        if entry.value["state"] == "accepted":
+            self._db.map("shop-carts", customer).remove(*entry.value["lines"])
+        else:
+            for sku in units_by_sku(entry.value["lines"]):
                 self._release(sku, key)
         return entry.value
 
-    def _decide(self, customer: str, key: str, items: dict[str, int], version: int) -> None:
-        order = Order(items=items, state="accepted" if items else "rejected")
+    def _decide(self, key: str, lines: dict[str, int], version: int) -> None:
+        items = units_by_sku(lines)
+        order = Order(lines=lines, state="accepted" if items else "rejected")
         try:
             for sku, quantity in items.items():
                 self._reserve(sku, key, quantity)
         except SoldOutError:
             order["state"] = "rejected"
         self._orders.put(key, order, if_version=version)
-        # Only one caller gets here. After a failure, an item stays in the cart or a sale isn't ranked.
+        # Only one caller gets here. So a sale may be missing from the rank, but never counts twice.
         if order["state"] == "accepted":
             for sku, quantity in items.items():
-                with suppress(stator.StatorError):
-                    # Removing the field would also remove units that another device has added meanwhile.
-                    self.add_to_cart(customer, sku, -quantity)
                 with suppress(stator.StatorError):
                     self._sales.add(sku, quantity)
 
     def history(self, customer: str, limit: int = 10) -> dict[str, Order]:
         """The newest orders first, by their ids."""
-        listed = self._orders.entries(prefix=f"{customer}/", descending=True, limit=limit)
-        return {item.key.removeprefix(f"{customer}/"): order for item in listed if (order := item.entry.value)}
+        listed = self._orders.entries(prefix=orders_of(customer), descending=True, limit=limit)
+        return {item.key.partition("/")[2]: order for item in listed if (order := item.entry.value)}
 
     # The sales rank is a sorted set, whose increments merge.
 
@@ -186,7 +207,7 @@ def main() -> None:
         shop.add_to_cart("ann", "mugs/ring")
         shop.order("ann", new_order_id())
         for order_id, order in shop.history("ann", limit=2).items():
-            print(f"Ann's order {order_id}: {order['items']}, {order['state']}")
+            print(f"Ann's order {order_id}: {units_by_sku(order['lines'])}, {order['state']}")
         print("best sellers:", shop.best_sellers())
         print("sales rank of the mug:", shop.sales_rank("mugs/ring"))
 
