@@ -40,6 +40,18 @@ fn requests_spread_over_members_unless_pinned() {
     (0..6).for_each(|_| get(&spread, "spread"));
 }
 
+#[test]
+fn node_refuses_request_for_another_cluster() {
+    let (_dir, node) = Node::standalone(&[]);
+    let members = node.send(&Request::get("/v1/members")).json();
+    let put =
+        |cluster| node.send(&Request::put("/v1/kv/b/k", "").header("Stator-Cluster", cluster));
+    let refusal = put("0");
+    assert_eq!((refusal.status, &refusal.json()["outcome"]), (503, &"refused".into()));
+    assert_eq!(node.send(&Request::get("/v1/kv/b/k")).status, 404);
+    assert_eq!(put(members["cluster"].as_str().expect("an id")).status, 204);
+}
+
 #[tokio::test]
 async fn batches_keep_values_and_report_each_result() {
     let (_dir, node) = Node::standalone(&[]);

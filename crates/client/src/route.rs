@@ -208,8 +208,9 @@ impl Route {
         let source = self.nodes.lock().discovery_source().clone();
         match fetch_membership(&source).await {
             Ok(Membership { members, cluster }) => {
-                self.discovery.lock().cluster = cluster;
                 self.set_members(&source, &members);
+                self.nodes.lock().expect_cluster(cluster.as_deref());
+                self.discovery.lock().cluster = cluster;
                 self.start_due_checks();
             }
             Err(error) if is_node_failure(&error) => {

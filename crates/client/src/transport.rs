@@ -117,6 +117,8 @@ pub struct Client {
     needs_auth: Arc<AtomicBool>,
     failover: Option<Arc<Failover>>,
     confirms_reads: bool,
+    /// The cluster that a discovered node must belong to.
+    pub(crate) cluster: Option<HeaderValue>,
 }
 
 impl Client {
@@ -148,6 +150,7 @@ impl Client {
             endpoint,
             admin_token: None,
             needs_auth: Arc::default(),
+            cluster: None,
             failover: None,
             confirms_reads: false,
         }
@@ -250,6 +253,9 @@ impl Client {
                 call.path = Query::default()
                     .with("region_confirms", Some(regions.to_string()))
                     .append_to(&call.path);
+            }
+            if let Some(cluster) = &self.cluster {
+                call.headers.insert("stator-cluster", cluster.clone());
             }
             let fallback_token = self.add_credentials(&mut call.headers)?;
             let response = self.send_once(&call).await?;

@@ -126,6 +126,13 @@ impl Nodes {
         });
     }
 
+    /// Makes discovered nodes refuse requests if their address has passed to another cluster.
+    pub(super) fn expect_cluster(&mut self, cluster: Option<&str>) {
+        for node in self.nodes.iter_mut().filter(|node| node.seed.is_none()) {
+            node.client.cluster = cluster.and_then(|id| id.parse().ok());
+        }
+    }
+
     /// The nodes whose probe is due. Each counts as failed until it passes, so it is returned only once.
     pub(super) fn claim_probes(&mut self, now: Instant) -> Vec<Client> {
         let due = self.nodes.iter_mut().filter(|node| node.probe_at.is_some_and(|at| at <= now));

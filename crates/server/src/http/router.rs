@@ -9,8 +9,8 @@ use axum::body::{Body, HttpBody};
 use axum::extract::Request;
 use axum::response::Response;
 use futures_util::future::BoxFuture;
-use http::Method;
 use http::header::{CONNECTION, CONTENT_LENGTH};
+use http::{HeaderMap, HeaderName, Method};
 use stator_core::access;
 use stator_db::Resources;
 
@@ -26,6 +26,9 @@ use crate::http::{
 };
 use crate::memory::{ResponseMemory, Workspace};
 use crate::workers;
+
+/// The id of the cluster that a request is meant for.
+const CLUSTER_HEADER: HeaderName = HeaderName::from_static("stator-cluster");
 
 pub(super) struct Router {
     routes: matchit::Router<Route>,
@@ -192,6 +195,7 @@ impl Router {
         let index = usize::from(intent != Intent::Read);
         let (class, needs, anonymous) = (rule.class[index], rule.needs[index], &self.anonymous);
         guard::check(&anonymous.config, &request, class, anonymous.client.is_enforced())?;
+        check_cluster(anonymous, request.headers())?;
         // Skip authentication for probes, so that a stale token can't make a healthy node appear to have
         // failed.
         let signed_in;
@@ -223,6 +227,18 @@ impl Router {
         let result = if wants_end_mark { result.map(ndjson::with_end_mark) } else { result };
         reserve_for_response(result?, workspace, intent).await
     }
+}
+
+/// Refuses a request for another cluster. A client that reaches its cluster through a tunnel may discover an
+/// address such as `127.0.0.1:7411`, which leads to a local node.
+fn check_cluster(api: &SharedApi, headers: &HeaderMap) -> Result<(), Problem> {
+    let Some(expected) = headers.get(CLUSTER_HEADER) else { return Ok(()) };
+    if api.backend.view().ring.as_ref().is_some_and(|ring| *expected == ring.cluster.to_string()) {
+        return Ok(());
+    }
+    let detail = "this node is not a member of the cluster that Stator-Cluster names: check that the \
+                  members' addresses are valid on the client's network, or turn its discovery off";
+    Err(Problem::new(kind::OTHER_CLUSTER, detail))
 }
 
 /// Refuses an ordinary request on a connection that is beyond the node's limit, or its user's share.

@@ -49,6 +49,15 @@ fn load_follows_membership() {
 }
 
 #[test]
+fn only_discovered_nodes_are_told_the_cluster() {
+    let mut nodes = seeded(&[1], Balancing::Spread);
+    nodes.set_members(&[1, 2].map(endpoint), Instant::now());
+    nodes.expect_cluster(Some("ab"));
+    let named = nodes.nodes.iter().filter(|node| node.client.cluster.is_some());
+    assert_eq!(named.map(|node| port(&node.client)).collect::<Vec<_>>(), [2]);
+}
+
+#[test]
 fn failed_node_is_avoided_for_longer_until_request_succeeds() {
     let (mut nodes, mut now) = (seeded(&[1, 2], Balancing::Spread), Instant::now());
     nodes.set_members(&[1, 2].map(endpoint), now);

@@ -124,6 +124,9 @@ pub(crate) const NOT_ENOUGH_REPLICAS: Kind =
     kind(503, "not-enough-replicas", "Not enough healthy replicas");
 pub(crate) const NOT_MEMBER: Kind = kind(503, "not-member", "Not a member of a cluster");
 pub(crate) const NOT_READY: Kind = kind(503, "not-ready", "Not ready");
+/// A 503, so that clients go on to their next node.
+pub(crate) const OTHER_CLUSTER: Kind =
+    kind(503, "other-cluster", "The node belongs to another cluster");
 pub(crate) const OVERLOADED: Kind = kind(503, "overloaded", "Overloaded");
 pub(crate) const READ_REFUSED: Kind =
     kind(503, "read-timeout", "Too few replicas could be read before the write");
