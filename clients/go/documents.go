@@ -104,6 +104,9 @@ func encodeField(field any, depth int) (any, error) {
 		return value.Int(), nil
 	case value.CanUint():
 		return value.Uint(), nil
+	case value.CanFloat() && value.Float() == math.Trunc(value.Float()):
+		// The shortest text of a float beyond 2^53 is another whole number.
+		return encodeNumber(strconv.FormatFloat(value.Float(), 'f', 0, 64))
 	case value.CanFloat():
 		return encodeNumber(strconv.FormatFloat(value.Float(), 'f', -1, value.Type().Bits()))
 	case !isMap && value.Kind() != reflect.Slice:

@@ -156,9 +156,18 @@ func checkLosslessJSON(document []byte, value any) error {
 	return findLoss(before, after)
 }
 
-// findLoss ignores text and missing fields: a type may format a time in its own way, or omit an empty field.
+// findLoss lets a type format text, such as a time, in its own way, and omit empty fields.
 func findLoss(before, after any) error {
 	switch before := before.(type) {
+	case nil:
+		if after != nil {
+			return fmt.Errorf("null would become %v", after)
+		}
+	case string:
+		// Such as an id in a field with the option ",string".
+		if after, ok := after.(string); ok && isNumber(before) && isNumber(after) {
+			return findLoss(json.Number(before), json.Number(after))
+		}
 	case json.Number:
 		if after, ok := after.(json.Number); ok && parseDecimal(before) != parseDecimal(after) {
 			return fmt.Errorf("%s would become %s", before, after)
@@ -176,7 +185,10 @@ func findLoss(before, after any) error {
 	case map[string]any:
 		after, _ := after.(map[string]any)
 		for name, field := range before {
-			if err := findLoss(field, findField(after, name)); err != nil {
+			if _, ok := after[name]; !ok && !isEmptyJSON(field) {
+				return fmt.Errorf("the field %q would be dropped or renamed", name)
+			}
+			if err := findLoss(field, after[name]); err != nil {
 				return err
 			}
 		}
@@ -184,17 +196,21 @@ func findLoss(before, after any) error {
 	return nil
 }
 
-// findField matches names as encoding/json does for a struct.
-func findField(fields map[string]any, name string) any {
-	if field, ok := fields[name]; ok {
-		return field
+func isNumber(text string) bool {
+	_, err := json.Marshal(json.Number(text))
+	return err == nil && text != ""
+}
+
+func isEmptyJSON(value any) bool {
+	switch value := value.(type) {
+	case json.Number:
+		return parseDecimal(value) == decimal{}
+	case []any:
+		return len(value) == 0
+	case map[string]any:
+		return len(value) == 0
 	}
-	for other, field := range fields {
-		if strings.EqualFold(other, name) {
-			return field
-		}
-	}
-	return nil
+	return value == nil || value == "" || value == false
 }
 
 // A decimal is digits × 10^exponent. Equal numbers have equal decimals.

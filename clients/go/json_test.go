@@ -58,6 +58,8 @@ func TestLossIsNoticed(t *testing.T) {
 		Note  string `json:",omitempty"`
 		At    time.Time
 		Lines []struct{ Rate float32 }
+		ID    float64 `json:",string"`
+		Names map[int]string
 	}
 	for document, isLossless := range map[string]bool{
 		`{"Price":1.50,"Note":"","At":"2030-01-01T00:00:00.000Z"}`: true,
@@ -65,6 +67,10 @@ func TestLossIsNoticed(t *testing.T) {
 		`{"Price":15e-1,"Lines":[{"Rate":0.1}]}`: true,
 		`{"Price":9007199254740993}`:             false,
 		`{"price":9007199254740993}`:             false,
+		`{"price":1}`:                            false,
+		`{"Price":null}`:                         false,
+		`{"ID":"12345678901234567891"}`:          false,
+		`{"Names":{"1":"a","01":"b"}}`:           false,
 		`{"Pair":[1,2,3]}`:                       false,
 		`{"Paid":false}`:                         false,
 		`{"Lines":[{"Rate":0.123456789}]}`:       false,

@@ -94,10 +94,10 @@ func (n *nodes) setMembers(members []string, now time.Time) {
 	}
 }
 
-func (n *nodes) forget(url string) {
+func (n *nodes) isSeed(url string) bool {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
-	n.known = slices.DeleteFunc(n.known, func(known *node) bool { return known.url == url && !known.isSeed })
+	return slices.ContainsFunc(n.known, func(known *node) bool { return known.url == url && known.isSeed })
 }
 
 // claimProbe returns a node whose probe is due. It counts as failed until it passes, so only one caller waits for it.

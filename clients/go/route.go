@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"net/http"
 	"slices"
@@ -19,7 +20,7 @@ const (
 	// minShare keeps a context that is about to end from making a healthy node look frozen.
 	minShare = 100 * time.Millisecond
 	// An attempt gets more time for its body.
-	minUploadBytesPerSecond = 64 << 10
+	minUploadBytesPerSecond = 16 << 10
 )
 
 var membersRequest = request{method: http.MethodGet, target: "/v1/members"}
@@ -89,6 +90,18 @@ func share(ctx context.Context, timeout time.Duration) time.Duration {
 	return timeout / 4
 }
 
+// address names the cluster to a discovered node: through a tunnel, 127.0.0.1:7411 may lead to another one.
+func (r *route) address(node string, req request) request {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	if r.cluster != "" && !r.nodes.isSeed(node) {
+		all := headers{"stator-cluster": r.cluster}
+		maps.Copy(all, req.headers)
+		req.headers = all
+	}
+	return req
+}
+
 // discover refreshes the list of members if that is due.
 func (r *route) discover(ctx context.Context, timeout time.Duration) {
 	if !r.discovers {
@@ -106,7 +119,7 @@ func (r *route) discover(ctx context.Context, timeout time.Duration) {
 	}
 
 	node := r.nodes.order()[0]
-	result := r.exchange(ctx, node, membersRequest, timeout)
+	result := r.exchange(ctx, node, r.address(node, membersRequest), timeout)
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
 	if result.lost != nil || result.status >= 500 {
@@ -140,7 +153,7 @@ func (r *route) probeDueNode(ctx context.Context, timeout time.Duration) {
 	if !ok {
 		return
 	}
-	result := r.exchange(ctx, node, membersRequest, min(timeout, maxProbeTimeout))
+	result := r.exchange(ctx, node, r.address(node, membersRequest), min(timeout, maxProbeTimeout))
 	if result.lost != nil || result.status >= 500 {
 		return
 	}
@@ -148,10 +161,9 @@ func (r *route) probeDueNode(ctx context.Context, timeout time.Duration) {
 	hasCluster := result.parse(&document) == nil && document.Cluster != ""
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
-	// Through a tunnel, a member's address such as 127.0.0.1:7411 may lead to another cluster.
-	if hasCluster && r.cluster != "" && document.Cluster != r.cluster {
-		r.nodes.forget(node)
-	} else if result.isFromNode() {
+	// An older node ignores the header that names the cluster, so it only serves as a last resort.
+	isOurs := r.nodes.isSeed(node) || hasCluster && document.Cluster == r.cluster
+	if isOurs && result.isFromNode() {
 		r.nodes.passedProbe(node)
 	}
 }
@@ -250,7 +262,7 @@ func (a *attempts) send(ctx context.Context, req request) response {
 		a.route.probeDueNode(ctx, a.share)
 	}
 	a.node = slices.MinFunc(a.route.nodes.order(), func(x, y string) int { return a.turns[x] - a.turns[y] })
-	result := a.exchange(ctx, req)
+	result := a.exchange(ctx, a.route.address(a.node, req))
 	a.count++
 	a.turns[a.node]++
 	a.hadResponse = result.lost == nil
@@ -268,8 +280,9 @@ func (a *attempts) exchange(ctx context.Context, req request) response {
 	}
 	upload := time.Duration(len(req.body)) * (time.Second / minUploadBytesPerSecond)
 	// A slow upload looks like a frozen node, and may take all the time. So rule that out first.
-	if upload > a.share {
-		if lost := a.route.exchange(ctx, a.node, membersRequest, a.limit(a.share)).lost; lost != nil {
+	if upload/2 > a.share {
+		probe := a.route.address(a.node, membersRequest)
+		if lost := a.route.exchange(ctx, a.node, probe, a.limit(a.share)).lost; lost != nil {
 			return response{lost: &noResponse{cause: lost.cause, timedOut: lost.timedOut}}
 		}
 	}

@@ -117,7 +117,7 @@ func (s *stream) pickNode(ctx context.Context) {
 func (s *stream) attempt(ctx context.Context, req request) (*response, error) {
 	route := s.client.route
 	cut := func(result response) (*response, error) { return &result, nil }
-	call, err := s.client.transport.open(ctx, s.node, req, s.maxSilence)
+	call, err := s.client.transport.open(ctx, s.node, route.address(s.node, req), s.maxSilence)
 	defer call.close()
 	if err != nil {
 		return cut(call.lost(err))

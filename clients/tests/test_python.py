@@ -2,11 +2,14 @@
 
 import asyncio
 import copy
+import gc
+import itertools
 import json
 import math
 import os
 import signal
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta
 
@@ -99,13 +102,58 @@ def test_a_cancelled_task_leaves_no_lock(node, name, method):
                     await asyncio.sleep(0)
 
         async with stator.AsyncClient(node.url, timeout=TIMEOUT) as db:
-            db._driver.http.event_hooks = {"request": [cancel], "response": [cancel]}
+            db._driver.httpx_options["event_hooks"] = {"request": [cancel], "response": [cancel]}
             task = asyncio.create_task(job())
             with pytest.raises(asyncio.CancelledError):
                 await task
 
     asyncio.run(main())
     assert stator.Client(node.url, timeout=TIMEOUT).bucket(f"strong.{name}").get("lock").raw == []
+
+
+def test_cancelled_requests_leave_no_connections(node, name):
+    async def main():
+        async with stator.AsyncClient(node.url, discover=False, timeout=TIMEOUT) as db:
+            # The request is cancelled after each number of the event loop's turns, until it gets to its end.
+            for turns in itertools.count():
+                task = asyncio.create_task(db.bucket(name).get("key"))
+                for _ in range(turns // 2):
+                    await asyncio.sleep(0)
+                    time.sleep(0.001)  # noqa: ASYNC251
+                if not task.cancel():
+                    break
+                await asyncio.wait([task])
+            for _ in range(100):
+                await asyncio.sleep(0)
+            return count_open()
+
+    def count_open():
+        gc.collect()
+        return sum(
+            type(found).__name__ == "AsyncHTTP11Connection" and not found.is_closed() for found in gc.get_objects()
+        )
+
+    before = count_open()
+    assert asyncio.run(main()) <= before + 1
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_forked_child_leaves_its_parents_listing_and_lock_alone(node, name):
+    db, keys = stator.Client(node.url, timeout=TIMEOUT), [f"{number:03}" for number in range(100)]
+    bucket = db.bucket(name)
+    bucket.put_many(dict.fromkeys(keys, "x" * 5000), contexts={})
+    lock, listing = db.lock(f"strong.{name}", "lock", ttl=TIMEOUT), bucket.entries()
+    with lock:
+        next(listing)
+        if not (child := os.fork()):
+            signal.alarm(120)
+            try:
+                lock.__exit__(SystemExit)
+                os._exit(len(list(listing)))
+            finally:
+                os._exit(1)
+        assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 99
+        assert [listed.key for listed in listing] == keys[1:]
 
 
 def test_an_update_within_an_update_does_not_wait_for_itself(node, name):
@@ -122,7 +170,11 @@ def test_values_are_kept_or_refused(node, name):
     assert node.cli("get", name, "key") == "[0.12345678901234567890123, 1e400]"
     fields.set({"tags": {"b", "a"}, "id": 2**63 - 1})
     assert fields.get() == {"tags": ["a", "b"], "id": 2**63 - 1}
+    fields.set({"id": 2.0**62})
+    assert fields.field("id") == 2**62
     for mistake in (
+        lambda: fields.set({"name": "\udcc3\udca9"}),
+        lambda: db.sorted_set(name, "scores").add("ann", True),
         lambda: bucket.put("key", {1: "a"}),
         lambda: bucket.put("key", math.nan),
         lambda: bucket.get_many("key"),

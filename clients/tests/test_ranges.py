@@ -109,6 +109,12 @@ def test_a_listing_notices_a_cut_that_a_proxy_hides(language, db, line_proxy, na
     assert keys(bucket) == [*"abc"]
 
 
+def test_a_listing_continues_after_a_line_that_a_proxy_has_garbled(language, db, line_proxy, name):
+    db.bucket(name).put_many({"a": 1, "b": 1})
+    line_proxy.cuts = [lambda lines: [lines[0], lines[1][:9], b"<h1>Bad gateway</h1>\n"]]
+    assert keys(language.connect(line_proxy.url, discover=False).bucket(name)) == ["a", "b"]
+
+
 def test_an_older_node_lists_without_an_end_mark(language, db, line_proxy, name):
     db.bucket(name).put("a", 1)
     line_proxy.passes_end_mark = False

@@ -614,5 +614,7 @@ def test_region_confirms_applies_to_ordinary_writes(language, node, name):
     with pytest.raises(stator.RefusedError, match="the cluster has 1 region"):
         db.counter(name, "likes").add(1)
     assert language.connect(node.url, region_confirms="all").counter(name, "likes").add(2) == 2
+    with pytest.raises(stator.StatorError, match="the cluster has 1 region"):
+        db.bucket(name).delete_prefix("likes")
     assert db.counter(name, "likes").get() == 2
     db.bucket(f"strong.{name}").put("lock", 1)

@@ -10,6 +10,7 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 
 import httpx
 import pytest
@@ -176,6 +177,20 @@ def test_load_spreads_over_the_members_but_not_to_another_cluster(language, name
         assert reads(stranger) == 0
 
 
+def test_a_retry_does_not_reach_another_cluster(language, node, db, name):
+    """The endpoint is a tunnel to a cluster whose member has the address of a local node."""
+    statuses = [503] * 4
+
+    def respond(request):
+        if request.path.startswith("/v1/members"):
+            return members("0" * 32, SimpleNamespace(address=node.url.removeprefix("http://")))
+        return statuses.pop() if statuses else 200, {}
+
+    with MockNode(respond) as tunnel:
+        language.connect(tunnel.url).bucket(name).put("key", 1, context="")
+    assert (statuses, db.bucket(name).get("key").values) == ([], [])
+
+
 def test_a_new_member_gets_requests(language, name):
     def respond(request):
         return members("ours", *serving) if request.path.startswith("/v1/members") else (200, 1)
@@ -215,6 +230,12 @@ def test_a_slow_upload_is_not_taken_for_a_dead_node(language, name):
         photos.put("photo", "x" * 500_000, context="")
     # Only a stall of the whole timeout may end an attempt.
     assert all(seconds > 3.5 for seconds in abandoned)
+
+
+def test_a_large_value_arrives_whole(db, name):
+    value = "".join(map(str, range(100_000)))
+    db.bucket(name).put("key", value)
+    assert db.bucket(name).get("key").value == value
 
 
 def test_a_listing_leaves_a_silent_node_within_the_timeout(language, name):
@@ -274,9 +295,13 @@ def test_acknowledged_writes_survive_frozen_and_isolated_nodes(languages, tmp_pa
     pairs = list(itertools.product(jobs, languages))
     with contextlib.closing(Network()) as network, cluster(tmp_path, 3, network=network) as nodes:
         clients = {name: language.connect(nodes[0].url, timeout=8) for name, language in languages.items()}
-        with ThreadPoolExecutor(len(pairs)) as pool:
+        # These can't avoid the node that is cut off, so some of their writes fail.
+        stranded = {name: each.connect(nodes[1].url, discover=False, timeout=3) for name, each in languages.items()}
+        with ThreadPoolExecutor(2 * len(pairs)) as pool:
             try:
                 writers = [pool.submit(repeat, language, clients[language], job) for job, language in pairs]
+                for job, language in itertools.product((batch, counter), languages):
+                    writers.append(pool.submit(repeat, f"stranded-{language}", stranded[language], job))
                 await_progress()
                 for fault in (nodes[0].frozen(), network.cut_off(nodes[1])):
                     with fault:

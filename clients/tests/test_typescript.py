@@ -233,6 +233,31 @@ def test_progress_of_an_upload_renews_its_timeout(run):
     """)
 
 
+def test_a_batch_that_is_closed_midway_names_its_keys(run):
+    run("""
+        const client = await mock((request, response) => {
+          response.end(JSON.stringify({ results: Array(500).fill({ status: 204 }) }));
+        });
+        const values = new Map(Array.from({ length: 501 }, (_, key) => [`${key}`, 1]));
+        const parse = JSON.parse;
+        JSON.parse = (text) => (text.includes("results") && client.close(), parse(text));
+        const error = await client.bucket(name).putMany(values, { contexts: {} }).catch((error) => error);
+        assert.deepEqual([...error.errors.keys()], ["500"]);
+    """)
+
+
+def test_bytes_and_negative_zero_are_kept(run):
+    run("""
+        const [photos, buffer] = [db.bucket(name, { codec: stator.BYTES }), Buffer.from("a")];
+        const put = photos.put("bytes", buffer);
+        buffer.fill("b");
+        await put;
+        assert.equal(String((await photos.get("bytes")).value), "a");
+        await db.bucket(name).put("zero", -0);
+        assert.equal((await db.bucket(name).get("zero")).value, -0);
+    """)
+
+
 def test_an_update_within_an_update_goes_ahead_after_a_timeout(run):
     run("""
         const [timers, bucket] = [trackTimers(), db.bucket(name)];

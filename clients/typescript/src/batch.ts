@@ -42,6 +42,7 @@ export function notSent(): UnavailableError {
 export async function execute(route: Route, query: Query, operations: Map<string, Operation>): Promise<Map<string, Result>> {
   const results = new Map<string, Result>();
   let hasFailed = false;
+  route.transport.checkOpen();
   for (const chunk of chunks(operations)) {
     // Each further chunk would take another whole timeout.
     const done: Map<string, Result> = hasFailed

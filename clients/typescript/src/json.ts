@@ -79,6 +79,7 @@ function refusal(what: string, name: string, advice: string): TypeError {
 
 function writeNumber(number: number, name: string): string {
   if (!Number.isFinite(number)) throw refusal(String(number), name, "use null or a string");
+  if (Object.is(number, -0)) return "-0.0";
   // Plain digits would be read back as a bigint.
   return Math.abs(number) > Number.MAX_SAFE_INTEGER ? number.toExponential() : String(number);
 }

@@ -4,6 +4,7 @@ import type { Current } from "./documents.js";
 import { IndeterminateError } from "./errors.js";
 import { failure, type Query, type Route, target } from "./route.js";
 import { stream } from "./stream.js";
+import { isStrong } from "./strong.js";
 import type { Entry } from "./values.js";
 
 /** Asks for a last line, since a proxy may turn a cut connection into a proper end. */
@@ -74,9 +75,10 @@ export async function* list(
 /** Yields the number of keys deleted so far. Once begun, it isn't repeated, since that could remove later writes. */
 export function deletion(route: Route, bucket: string, prefix: string, quorums: Query): AsyncGenerator<number, void> {
   if (!prefix) throw new TypeError("the prefix must not be empty: to delete all keys, drop the bucket");
+  const query = { prefix, ...quorums, region_confirms: isStrong(bucket) ? undefined : route.regionConfirms };
   let deleted: number | undefined;
   return stream(route, {
-    request: () => ({ method: "DELETE", target: target("kv", bucket, { prefix, ...quorums }) }),
+    request: () => ({ method: "DELETE", target: target("kv", bucket, query) }),
     async *read(lines: AsyncIterable<{ deleted: number; done: boolean }>) {
       for await (const line of lines) {
         deleted = line.deleted;

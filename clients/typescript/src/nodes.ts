@@ -70,8 +70,8 @@ export class Nodes {
     this.#health = new Map(known.map((node) => [node, this.#health.get(node) ?? newHealth(now)]));
   }
 
-  forget(node: string): void {
-    if (!this.#seeds.includes(node)) this.#health.delete(node);
+  isSeed(node: string): boolean {
+    return this.#seeds.includes(node);
   }
 
   /** A node whose probe is due. It counts as failed until it passes, so that only one caller waits for it. */

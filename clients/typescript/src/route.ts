@@ -24,7 +24,7 @@ const MAX_IN_FLIGHT = 64;
 const MAX_PROBE_TIMEOUT_MS = 500;
 const MAX_QUERY = 64_000;
 /** 64 KiB a second. An attempt gets more time for its body. */
-const MIN_UPLOAD_BYTES_PER_MS = 65.536;
+const MIN_UPLOAD_BYTES_PER_MS = 16.384;
 const MEMBERS: Request = { method: "GET", target: "/v1/members" };
 
 export type Query = Record<string, string | number | boolean | undefined>;
@@ -133,13 +133,23 @@ export class Route {
     this.transport = new Transport(options, this.#scheme === "https:");
   }
 
+  /** Names the cluster to a discovered node: through a tunnel, 127.0.0.1:7411 may lead to another one. */
+  address(node: string, request: Request): Request {
+    if (!this.#cluster || this.nodes.isSeed(node)) return request;
+    return { ...request, headers: { ...request.headers, "stator-cluster": this.#cluster } };
+  }
+
+  exchange(node: string, request: Request, timeoutMs: number): Promise<Response | NoResponse> {
+    return this.transport.exchange(node, this.address(node, request), timeoutMs);
+  }
+
   /** Refreshes the list of members if that is due. */
   async discover(timeoutMs = this.timeoutMs / 4): Promise<void> {
     const now = performance.now();
     if (now < this.#nextDiscovery) return;
     this.#nextDiscovery = now + DISCOVERY_INTERVAL_MS;
     const node = this.nodes.choose();
-    const result = await this.transport.exchange(node, MEMBERS, timeoutMs);
+    const result = await this.exchange(node, MEMBERS, timeoutMs);
     if (result instanceof NoResponse || result.status >= 500) {
       this.#nextDiscovery = 0;
       this.nodes.failed(node, performance.now());
@@ -160,12 +170,12 @@ export class Route {
   async probeDueNode(timeoutMs = this.timeoutMs / 4): Promise<void> {
     const node = this.nodes.claimProbe(performance.now());
     if (node === undefined) return;
-    const result = await this.transport.exchange(node, MEMBERS, Math.min(timeoutMs, MAX_PROBE_TIMEOUT_MS));
+    const result = await this.exchange(node, MEMBERS, Math.min(timeoutMs, MAX_PROBE_TIMEOUT_MS));
     if (result instanceof NoResponse || result.status >= 500) return;
     const cluster = clusterOf(result);
-    // Through a tunnel, a member's address such as 127.0.0.1:7411 may lead to another cluster.
-    if (this.#cluster && cluster && cluster !== this.#cluster) this.nodes.forget(node);
-    else if ("stator-request-id" in result.headers) this.nodes.passedProbe(node);
+    // An older node ignores the header that names the cluster, so it only serves as a last resort.
+    const isOurs = this.nodes.isSeed(node) || (Boolean(cluster) && cluster === this.#cluster);
+    if (isOurs && "stator-request-id" in result.headers) this.nodes.passedProbe(node);
   }
 
   /** Sends a request once it is its turn. Its timeout starts then. */
@@ -264,15 +274,14 @@ export class Attempts {
   }
 
   async #exchange(request: Request): Promise<Response | NoResponse> {
-    const { nodes, transport } = this.#route;
-    const shareMs = nodes.size > 1 ? this.#shareMs : Infinity;
+    const shareMs = this.#route.nodes.size > 1 ? this.#shareMs : Infinity;
     const uploadMs = Buffer.byteLength(request.body ?? "") / MIN_UPLOAD_BYTES_PER_MS;
-    if (uploadMs > shareMs) {
+    if (uploadMs > 2 * shareMs) {
       // A slow upload looks like a frozen node, and may take all the time. So rule that out first.
-      const probe = await transport.exchange(this.node, MEMBERS, this.#limit(shareMs));
+      const probe = await this.#route.exchange(this.node, MEMBERS, this.#limit(shareMs));
       if (probe instanceof NoResponse) return new NoResponse(probe.message, false, probe.timedOut);
     }
-    return transport.exchange(this.node, request, this.#limit(shareMs + uploadMs));
+    return this.#route.exchange(this.node, request, this.#limit(shareMs + uploadMs));
   }
 
   #limit(timeoutMs: number): number {

@@ -29,6 +29,15 @@ export function keyOf({ key }: { key: string }): string {
   return unescape(key.replace(/^\?key=/, ""));
 }
 
+function parseLine(body: Buffer): { event?: string; status?: number } {
+  try {
+    return { ...(JSON.parse(body.toString()) as object) };
+  } catch {
+    // A proxy may append its own error to a broken line.
+    throw new Interruption({ status: 502, headers: {}, body });
+  }
+}
+
 async function* lines<L>(chunks: AsyncIterable<Buffer>): AsyncGenerator<L> {
   let partial: Buffer[] = [];
   for await (let chunk of chunks) {
@@ -36,7 +45,7 @@ async function* lines<L>(chunks: AsyncIterable<Buffer>): AsyncGenerator<L> {
       const body = Buffer.concat([...partial, chunk.subarray(0, end)]);
       [partial, chunk] = [[], chunk.subarray(end + 1)];
       if (body.length === 0) continue;
-      const line = JSON.parse(body.toString()) as { event?: string; status?: number };
+      const line = parseLine(body);
       if (line.event === "error" || "detail" in line) {
         throw new Interruption({ status: line.status ?? 503, headers: {}, body });
       }
@@ -59,8 +68,8 @@ export async function* stream<L, T>(route: Route, reader: Reader<L, T>): AsyncGe
     let result: Response | NoResponse = new NoResponse("the response has ended early");
     try {
       const maxSilenceMs = reader.maxSilenceMs?.(timeouts) ?? route.timeoutMs;
-      const response = await transport.open(node, reader.request(), maxSilenceMs, signal);
-      if (response.status === 200) {
+      const response = await transport.open(node, route.address(node, reader.request()), maxSilenceMs, signal);
+      if (response.status === 200 && "stator-request-id" in response.headers) {
         nodes.succeeded(node);
         if (yield* reader.read(lines(response.chunks), () => (failures = 0), response.headers)) return;
       } else {

@@ -175,6 +175,8 @@ export class Transport {
       return await (await this.open(node, request, timeoutMs)).read();
     } catch (error) {
       if (error instanceof NoResponse) return error;
+      // The operation must still report its earlier attempts.
+      if (error instanceof ClosedError) return new NoResponse(error.message, false);
       throw error;
     }
   }

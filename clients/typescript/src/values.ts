@@ -26,7 +26,8 @@ export const TEXT: Codec<string> = {
 
 export const BYTES: Codec<Uint8Array> = {
   contentType: "application/octet-stream",
-  encode: (value) => value,
+  // A copy, since the caller may reuse its buffer before the request is sent.
+  encode: (value) => (ArrayBuffer.isView(value) ? Buffer.copyBytesFrom(value) : value),
   decode: (bytes) => bytes,
 };
 

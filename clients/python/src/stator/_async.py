@@ -7,8 +7,7 @@ from copy import copy
 from functools import wraps
 from typing import Any, Concatenate, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 
-import httpx
-
+from ._async_pool import Pool
 from ._client import BaseClient, Handle, LockHandle, TypedHandle
 from ._feed import Event, Feed, MemberEvent
 from ._listing import Deletion, ListedEntry, ListedKey, Range
@@ -27,27 +26,29 @@ S = TypeVar("S")
 T = TypeVar("T")
 
 
+UPLOAD_CHUNK = 64 << 10
+
+
+def _in_chunks(request: dict[str, Any]) -> dict[str, Any]:
+    """httpx times each write as a whole, so a large body in one piece would time out while it makes progress."""
+    body = request["content"]
+
+    async def chunks() -> AsyncIterator[bytes]:
+        for start in range(0, len(body), UPLOAD_CHUNK):
+            yield body[start : start + UPLOAD_CHUNK]
+
+    if len(body) <= UPLOAD_CHUNK:
+        return request
+    return request | {"content": chunks(), "headers": {**request["headers"], "content-length": str(len(body))}}
+
+
 class _Driver(BaseDriver):
     def _open(self) -> None:
         self.increments = asyncio.Semaphore(MAX_INCREMENTS_IN_FLIGHT)
         # Excess operations wait here, before their timeout starts.
         self.operations = asyncio.Semaphore(MAX_IN_FLIGHT)
-        self.http = httpx.AsyncClient(**self.httpx_options)
-        self.tasks: set[asyncio.Task[None]] = set()
+        self.pool = Pool(self.httpx_options)
         self._updates = Queues(asyncio.Lock)
-
-    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Runs work that must survive its caller's cancellation. Closing the client waits for it."""
-
-        def finish(task: asyncio.Task[None]) -> None:
-            self.tasks.discard(task)
-            if not task.cancelled():
-                task.exception()  # Otherwise asyncio logs it if the caller has gone.
-
-        task = asyncio.create_task(work)
-        self.tasks.add(task)
-        task.add_done_callback(finish)
-        return task
 
     @asynccontextmanager
     async def turn(self, key: Hashable) -> AsyncIterator[None]:
@@ -71,15 +72,15 @@ class _Driver(BaseDriver):
             if isinstance(step, Sleep):
                 await asyncio.sleep(step.seconds)
             else:
-                with on_failure(operation.fail):
-                    operation.receive(await self.http.request(**arguments(step)))
+                with on_failure(operation.fail), self.pool.lend(step.node) as http:
+                    operation.receive(await http.request(**_in_chunks(arguments(step))))
         return operation.value
 
     async def stream(self, stream: Stream[T]) -> AsyncGenerator[T, None]:
         while not stream.has_ended:
-            request = arguments(await self.run(stream.connect()))
-            with on_failure(stream.fail):
-                async with self.http.stream(**request) as response:
+            step = await self.run(stream.connect())
+            with on_failure(stream.fail), self.pool.lend(step.node) as http:
+                async with http.stream(**arguments(step)) as response:
                     stream.begin(response.status_code, response.headers)
                     async for chunk in response.aiter_bytes():
                         for item in stream.receive(chunk):
@@ -213,7 +214,7 @@ class AsyncLock(LockHandle[_Driver]):
         """Takes the lock, or raises `LockHeldError`."""
         # A cancelled request may still take the lock. So it runs to its end, on a copy, and is then undone.
         attempt = copy(self)
-        acquisition = self._driver.spawn(self._driver.run(attempt._acquire()))
+        acquisition = self._driver.pool.spawn(self._driver.run(attempt._acquire()))
 
         async def undo() -> None:
             with suppress(StatorError):
@@ -224,13 +225,13 @@ class AsyncLock(LockHandle[_Driver]):
             await asyncio.shield(acquisition)
         except asyncio.CancelledError:
             attempt._wait = 0
-            self._driver.spawn(undo())
+            self._driver.pool.spawn(undo())
             raise
         self._token, self._held_until = attempt._token, attempt._held_until
 
         async def renew() -> None:
             await asyncio.sleep(self._ttl / 3)
-            while not self._driver.http.is_closed and await self._driver.run(self._renew()):  # noqa: ASYNC110
+            while not self._driver.pool.is_closed and await self._driver.run(self._renew()):  # noqa: ASYNC110
                 await asyncio.sleep(self._ttl / 3)
 
         self._renewal = asyncio.create_task(renew())
@@ -241,7 +242,7 @@ class AsyncLock(LockHandle[_Driver]):
         if self._renewal:
             self._renewal.cancel()
         self._held_until = 0.0
-        await asyncio.shield(self._driver.spawn(self._driver.run(copy(self)._release())))
+        await asyncio.shield(self._driver.pool.spawn(self._driver.run(copy(self)._release())))
 
     async def __aenter__(self) -> Self:
         return await self.acquire()
@@ -271,11 +272,7 @@ class AsyncClient(BaseClient[_Driver, AsyncCounter, AsyncSet, AsyncMap, AsyncSor
 
     async def close(self) -> None:
         self._driver.check_fork()
-        try:
-            while self._driver.tasks:
-                await asyncio.wait(self._driver.tasks)
-        finally:
-            await self._driver.http.aclose()
+        await self._driver.pool.close()
 
     async def __aenter__(self) -> Self:
         return self

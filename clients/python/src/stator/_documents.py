@@ -28,7 +28,12 @@ def escape(text: str) -> str:
     if not isinstance(text, str):
         raise TypeError(f"{text!r} can't be a member or the name of a field: convert it to a string")
     is_plain = not text.startswith(ESCAPE) and text not in RESERVED and text.encode(errors="replace").decode() == text
-    return text if is_plain else ESCAPE + b64encode(text.encode(errors="surrogateescape")).decode()
+    if is_plain:
+        return text
+    raw = text.encode(errors="surrogateescape")
+    if raw.decode(errors="surrogateescape") != text:
+        raise ValueError(f"{text!r} would be read back as other characters: remove its surrogates")
+    return ESCAPE + b64encode(raw).decode()
 
 
 def unescape(text: str) -> str:
@@ -45,6 +50,10 @@ def convert(value: Any, text: Callable[[str], str]) -> Any:
 
 def encode_number(number: float) -> float:
     """For a counter, which would drop further decimals."""
+    if isinstance(number, bool) or not isinstance(number, int | float):
+        raise TypeError(f"{number!r} is not a number")
+    if type(number) is float and number.is_integer():
+        return int(number)  # The shortest text of a float beyond 2^53 is another whole number.
     exponent = Decimal(number.text if isinstance(number, _json.Precise) else str(number)).as_tuple().exponent
     if not isinstance(exponent, int) or exponent < -MAX_DECIMALS:
         raise ValueError(

@@ -14,6 +14,8 @@ def seconds(duration: Duration) -> float:
 def ttl_of(duration: Duration) -> int:
     """Nodes count whole seconds. Rounding up never lets a value or a lease end early."""
     exact = seconds(duration)
+    if isinstance(exact, bool):
+        raise TypeError("a time to live is a number of seconds or a timedelta")
     if not isinstance(exact, float):
         return exact
     if not math.isfinite(exact):

@@ -89,7 +89,8 @@ class Deletion(Stream[int]):
         if not prefix:
             raise ValueError("the prefix must not be empty: to delete all keys, drop the bucket")
         super().__init__(route, route.timeout)
-        self._request = Request("DELETE", target("kv", bucket, {"prefix": prefix, **quorums}))
+        query = {"prefix": prefix, **quorums, "region_confirms": route.region_confirms_of(bucket)}
+        self._request = Request("DELETE", target("kv", bucket, query))
         self._deleted: int | None = None
 
     def _begin_attempt(self) -> Request:

@@ -58,10 +58,8 @@ class Nodes:
             known = [*self._seeds, *RANDOM.sample(sorted(self._members), len(self._members))]
             self._health = {node: self._health.get(node) or _Health(now) for node in known}
 
-    def forget(self, node: str) -> None:
-        with self._mutex:
-            if node not in self._seeds:
-                self._health.pop(node, None)
+    def is_seed(self, node: str) -> bool:
+        return node in self._seeds
 
     def claim_probe(self, now: float) -> str | None:
         """A node whose probe is due. It counts as failed until it passes, so that only one caller waits for it."""

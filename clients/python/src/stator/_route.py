@@ -28,8 +28,8 @@ MIN_PAUSE = 0.02
 MAX_PAUSE = 0.5
 MAX_PROBE_TIMEOUT = 0.5
 MAX_QUERY = 64_000
-MIN_UPLOAD_RATE = 64 << 10
-"""Bytes a second. An attempt gets more time for its body."""
+MIN_UPLOAD_RATE = 16 << 10
+"""Bytes a second. An attempt gets more time for its body, which may share a slow link with others."""
 
 
 @dataclass(frozen=True)
@@ -140,8 +140,17 @@ class Route:
         self.scheme = seeds[0].partition(":")[0]
         self.region_confirms = region_confirms
         self.nodes = Nodes(seeds, are_members=not discover)
-        self._cluster: object = None
+        self._cluster: str | None = None
         self._next_discovery = 0.0 if discover else float("inf")
+
+    def region_confirms_of(self, bucket: str) -> int | str | None:
+        return None if bucket.startswith("strong.") else self.region_confirms
+
+    def address(self, node: str, request: Request, timeout: float) -> Send:
+        """Names the cluster to a discovered node: through a tunnel, 127.0.0.1:7411 may lead to another one."""
+        if self._cluster and not self.nodes.is_seed(node):
+            request = replace(request, headers={**request.headers, "stator-cluster": self._cluster})
+        return Send(node, request, timeout)
 
     def discover(self, timeout: float) -> Steps[None]:
         """Refreshes the list of members if that is due."""
@@ -149,7 +158,7 @@ class Route:
             return
         self._next_discovery = now + DISCOVERY_INTERVAL
         node = self.nodes.order()[0]
-        result = yield Send(node, MEMBERS, timeout)
+        result = yield self.address(node, MEMBERS, timeout)
         if not isinstance(result, Response) or result.status >= 500:
             self._next_discovery = 0.0
             self.nodes.failed(node, time.monotonic())
@@ -166,17 +175,16 @@ class Route:
         """Lets a new or failed node get requests again if it responds."""
         if not (node := self.nodes.claim_probe(time.monotonic())):
             return
-        result = yield Send(node, MEMBERS, min(timeout, MAX_PROBE_TIMEOUT))
+        result = yield self.address(node, MEMBERS, min(timeout, MAX_PROBE_TIMEOUT))
         if not isinstance(result, Response) or result.status >= 500:
             return
         try:
             cluster = json.loads(result.body).get("cluster")
         except (ValueError, AttributeError):
             cluster = None
-        # Through a tunnel, a member's address such as 127.0.0.1:7411 may lead to another cluster.
-        if self._cluster and cluster and cluster != self._cluster:
-            self.nodes.forget(node)
-        elif "stator-request-id" in result.headers:
+        # An older node ignores the header that names the cluster, so it only serves as a last resort.
+        is_ours = self.nodes.is_seed(node) or (cluster and cluster == self._cluster)
+        if is_ours and "stator-request-id" in result.headers:
             self.nodes.passed_probe(node)
 
     def send(self, request: Request, timeout: float | None = None) -> Steps[Response]:
@@ -243,9 +251,11 @@ class Attempts:
         share = self._share if len(self._route.nodes) > 1 else float("inf")
         upload = len(request.body) / MIN_UPLOAD_RATE
         # A slow upload looks like a frozen node, and may take all the time. So rule that out first.
-        if upload > share and isinstance(probe := (yield Send(self.node, MEMBERS, self._limit(share))), NoResponse):
-            return replace(probe, maybe_sent=False)
-        result = yield Send(self.node, request, self._limit(share + upload))
+        if upload > 2 * share:
+            probe = yield self._route.address(self.node, MEMBERS, self._limit(share))
+            if isinstance(probe, NoResponse):
+                return replace(probe, maybe_sent=False)
+        result = yield self._route.address(self.node, request, self._limit(share + upload))
         assert result is not None
         return result
 

@@ -52,13 +52,13 @@ class Stream(Generic[T]):
         self._node = min(self._route.nodes.order(), key=lambda node: node == self._node)
         self._partial.clear()
         self._result = ENDED
-        return Send(self._node, self._begin_attempt(), self._max_silence)
+        return self._route.address(self._node, self._begin_attempt(), self._max_silence)
 
     def discover(self) -> Steps[None]:
         return self._route.discover(self._route.timeout / 4)
 
     def begin(self, status: int, headers: Mapping[str, str]) -> None:
-        if status == 200:
+        if status == 200 and "stator-request-id" in headers:
             self._route.nodes.succeeded(self._node)
         else:
             self._result = Response(status, {}, b"")
@@ -77,7 +77,12 @@ class Stream(Generic[T]):
             return
         *lines, self._partial = self._partial.split(b"\n")
         for text in filter(None, lines):
-            line = json.loads(text)
+            try:
+                line = json.loads(text)
+            except ValueError:
+                # A proxy may append its own error to a broken line.
+                self._result = Response(502, {}, bytes(text))
+                return
             if line.get("event") == "error" or "detail" in line:
                 self._result = Response(line.get("status", 503), {}, bytes(text))
                 if not isinstance(error := self._error(), UnavailableError):

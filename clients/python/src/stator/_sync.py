@@ -1,5 +1,6 @@
 """The blocking client. It only does I/O; the decisions are in the `Steps` classes."""
 
+import os
 import threading
 import time
 from collections.abc import Callable, Generator, Hashable, Iterator
@@ -15,7 +16,7 @@ from ._listing import Deletion, ListedEntry, ListedKey, Range
 from ._lock import prefer_body_error
 from ._objects import BucketSteps, Quorums
 from ._queues import Queues, update_key
-from ._route import Sleep, Steps
+from ._route import NoResponse, Sleep, Steps
 from ._stream import Stream, key_of
 from ._transport import BaseDriver, Operation, arguments, on_failure
 from ._types import MAX_INCREMENTS_IN_FLIGHT, CounterSteps, MapSteps, SetSteps, SortedSetSteps, TypedSteps
@@ -59,11 +60,15 @@ class _Driver(BaseDriver):
     def stream(self, stream: Stream[T]) -> Generator[T, None, None]:
         while not stream.has_ended:
             request = arguments(self.run(stream.connect()))
-            with on_failure(stream.fail), self.http.stream(**request) as response:
+            http = self.http
+            with on_failure(stream.fail), http.stream(**request) as response:
                 stream.begin(response.status_code, response.headers)
                 for chunk in response.iter_bytes():
                     yield from stream.receive(chunk)
                     self.run(stream.discover())
+                    if http is not self.http:
+                        stream.fail(NoResponse("the process was forked, and the connection is its parent's"))
+                        break
             self.run(stream.recover())
 
 
@@ -187,11 +192,12 @@ class Lock(LockHandle[_Driver]):
     """A lock for one holder, renewed by a thread. Use it in a `with` statement."""
 
     _renewal: tuple[threading.Thread, threading.Event] | None = None
+    _pid = 0
 
     def acquire(self) -> Self:
         """Takes the lock, or raises `LockHeldError`."""
         self._driver.run(self._acquire())
-        stop = threading.Event()
+        self._pid, stop = os.getpid(), threading.Event()
 
         def renew() -> None:
             while not stop.wait(self._ttl / 3) and not self._driver.http.is_closed and self._driver.run(self._renew()):
@@ -213,8 +219,10 @@ class Lock(LockHandle[_Driver]):
         return self.acquire()
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        with prefer_body_error(kind):
-            self.release()
+        # A child that was forked within the block must not free its parent's lock.
+        if self._pid == os.getpid():
+            with prefer_body_error(kind):
+                self.release()
 
 
 class Client(BaseClient[_Driver, Counter, Set, Map, SortedSet, Lock]):
