@@ -52,6 +52,24 @@ fn node_refuses_request_for_another_cluster() {
     assert_eq!(put(members["cluster"].as_str().expect("an id")).status, 204);
 }
 
+#[test]
+fn listing_shows_progress_while_it_skips_keys() {
+    let (_dir, node) = Node::standalone(&[]);
+    for key in ["a", "b", "c"] {
+        assert_eq!(node.send(&Request::put(format!("/v1/kv/b/{key}"), "")).status, 204);
+    }
+    let listing = || Request::get("/v1/kv/b?order=key&include=tombstone&limit=1");
+    let body = |request: Request| {
+        wait_until("the index is built", || {
+            Some(node.send(&request)).filter(|response| response.status == 200)
+        })
+        .body
+    };
+    // The bodies are in chunks.
+    assert_eq!(body(listing()), b"0\r\n\r\n");
+    assert!(body(listing().header("Stator-End-Mark", "true")).starts_with(b"1\r\n\n\r\n"));
+}
+
 #[tokio::test]
 async fn batches_keep_values_and_report_each_result() {
     let (_dir, node) = Node::standalone(&[]);
