@@ -156,6 +156,17 @@ def test_a_forked_child_leaves_its_parents_listing_and_lock_alone(node, name):
         assert [listed.key for listed in listing] == keys[1:]
 
 
+@pytest.mark.parametrize("language", ["sync", "async"])
+def test_a_write_in_flight_is_in_doubt_when_its_client_is_closed(languages, language, name):
+    def respond(_):
+        # The connection is then cut without a response.
+        db.close()
+
+    with MockNode(respond) as mock, pytest.raises(stator.IndeterminateError):
+        db = languages[language].connect(mock.url, discover=False)
+        db.counter(name, "counter").add(1)
+
+
 def test_an_update_within_an_update_does_not_wait_for_itself(node, name):
     bucket = stator.Client(node.url, timeout=TIMEOUT).bucket(name)
     bucket.update("key", lambda _: bucket.update("key", lambda _: 1) + 1)
@@ -170,6 +181,9 @@ def test_values_are_kept_or_refused(node, name):
     assert node.cli("get", name, "key") == "[0.12345678901234567890123, 1e400]"
     fields.set({"tags": {"b", "a"}, "id": 2**63 - 1})
     assert fields.get() == {"tags": ["a", "b"], "id": 2**63 - 1}
+    for _ in range(2):
+        assert db.counter(name, "large").add(2**62) == 2**62
+        db.counter(name, "large").delete()
     fields.set({"id": 2.0**62})
     assert fields.field("id") == 2**62
     for mistake in (

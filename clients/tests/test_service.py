@@ -179,11 +179,12 @@ def test_load_spreads_over_the_members_but_not_to_another_cluster(language, name
 
 def test_a_retry_does_not_reach_another_cluster(language, node, db, name):
     """The endpoint is a tunnel to a cluster whose member has the address of a local node."""
-    statuses = [503] * 4
+    # One address is probed, and the other is left for a retry.
+    statuses, hosts, port = [503] * 4, ("127.0.0.1", "localhost"), node.url.rpartition(":")[2]
 
     def respond(request):
         if request.path.startswith("/v1/members"):
-            return members("0" * 32, SimpleNamespace(address=node.url.removeprefix("http://")))
+            return members("0" * 32, *(SimpleNamespace(address=f"{host}:{port}") for host in hosts))
         return statuses.pop() if statuses else 200, {}
 
     with MockNode(respond) as tunnel:

@@ -55,7 +55,7 @@ fn node_refuses_request_for_another_cluster() {
 #[test]
 fn listing_shows_progress_while_it_skips_keys() {
     let (_dir, node) = Node::standalone(&[]);
-    for key in ["a", "b", "c"] {
+    for key in 0..100 {
         assert_eq!(node.send(&Request::put(format!("/v1/kv/b/{key}"), "")).status, 204);
     }
     let listing = || Request::get("/v1/kv/b?order=key&include=tombstone&limit=1");

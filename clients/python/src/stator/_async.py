@@ -50,6 +50,10 @@ class _Driver(BaseDriver):
         self.pool = Pool(self.httpx_options)
         self._updates = Queues(asyncio.Lock)
 
+    @property
+    def is_closed(self) -> bool:
+        return self.pool.is_closed
+
     @asynccontextmanager
     async def turn(self, key: Hashable) -> AsyncIterator[None]:
         with self._updates.join(key) as queue:
@@ -67,12 +71,13 @@ class _Driver(BaseDriver):
 
     async def run(self, steps: Steps[T]) -> T:
         self.check_fork()
+        self.check_open()
         operation = Operation(steps)
         for step in operation:
             if isinstance(step, Sleep):
                 await asyncio.sleep(step.seconds)
             else:
-                with on_failure(operation.fail), self.pool.lend(step.node) as http:
+                with self.attempt(operation.fail), self.pool.lend(step.node) as http:
                     operation.receive(await http.request(**_in_chunks(arguments(step))))
         return operation.value
 
@@ -231,7 +236,7 @@ class AsyncLock(LockHandle[_Driver]):
 
         async def renew() -> None:
             await asyncio.sleep(self._ttl / 3)
-            while not self._driver.pool.is_closed and await self._driver.run(self._renew()):  # noqa: ASYNC110
+            while not self._driver.is_closed and await self._driver.run(self._renew()):  # noqa: ASYNC110
                 await asyncio.sleep(self._ttl / 3)
 
         self._renewal = asyncio.create_task(renew())
@@ -272,6 +277,7 @@ class AsyncClient(BaseClient[_Driver, AsyncCounter, AsyncSet, AsyncMap, AsyncSor
 
     async def close(self) -> None:
         self._driver.check_fork()
+        self._driver.route.is_closing = True
         await self._driver.pool.close()
 
     async def __aenter__(self) -> Self:

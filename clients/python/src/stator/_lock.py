@@ -43,7 +43,7 @@ class LockSteps:
             try:
                 response = yield from self._write("PUT", conditions(0) | {"stator-ttl": str(self._ttl)})
             except ConditionFailedError as error:
-                if time.monotonic() - started >= self._wait:
+                if time.monotonic() - started >= self._wait or self._route.is_closing:
                     message = f"somebody else holds {self._bucket}/{self._key}: try later, or wait longer"
                     raise LockHeldError(message, error.status, error.code) from None
                 yield Sleep(pause(attempt))

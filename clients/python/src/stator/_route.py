@@ -140,6 +140,7 @@ class Route:
         self.scheme = seeds[0].partition(":")[0]
         self.region_confirms = region_confirms
         self.nodes = Nodes(seeds, are_members=not discover)
+        self.is_closing = False
         self._cluster: str | None = None
         self._next_discovery = 0.0 if discover else float("inf")
 
@@ -272,7 +273,7 @@ class Attempts:
         """Waits for the next attempt, or returns False if no time is left for one."""
         nodes, now = self._route.nodes, time.monotonic()
         max_wait = self._deadline - self._shortest - now
-        if (wait := pause((self._count - 1) // len(nodes))) >= max_wait:
+        if (wait := pause((self._count - 1) // len(nodes))) >= max_wait or self._route.is_closing:
             return False
         # Moving on from a dead node adds no load to the cluster, so it is free.
         if self._had_response or self._count >= len(nodes):

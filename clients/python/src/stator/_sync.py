@@ -33,6 +33,10 @@ class _Driver(BaseDriver):
         self.http = httpx.Client(**self.httpx_options)
         self._updates = Queues(threading.RLock)
 
+    @property
+    def is_closed(self) -> bool:
+        return self.http.is_closed
+
     @contextmanager
     def turn(self, key: Hashable) -> Iterator[None]:
         with self._updates.join(key) as queue:
@@ -48,12 +52,13 @@ class _Driver(BaseDriver):
 
     def run(self, steps: Steps[T]) -> T:
         self.check_fork()
+        self.check_open()
         operation = Operation(steps)
         for step in operation:
             if isinstance(step, Sleep):
                 time.sleep(step.seconds)
             else:
-                with on_failure(operation.fail):
+                with self.attempt(operation.fail):
                     operation.receive(self.http.request(**arguments(step)))
         return operation.value
 
@@ -200,7 +205,7 @@ class Lock(LockHandle[_Driver]):
         self._pid, stop = os.getpid(), threading.Event()
 
         def renew() -> None:
-            while not stop.wait(self._ttl / 3) and not self._driver.http.is_closed and self._driver.run(self._renew()):
+            while not stop.wait(self._ttl / 3) and not self._driver.is_closed and self._driver.run(self._renew()):
                 pass
 
         self._renewal = threading.Thread(target=renew, name="stator-lock", daemon=True), stop
@@ -245,6 +250,7 @@ class Client(BaseClient[_Driver, Counter, Set, Map, SortedSet, Lock]):
 
     def close(self) -> None:
         self._driver.check_fork()
+        self._driver.route.is_closing = True
         self._driver.http.close()
 
     def __enter__(self) -> Self:

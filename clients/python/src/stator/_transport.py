@@ -49,6 +49,25 @@ class BaseDriver:
             self._open()
             self._pid = os.getpid()
 
+    def check_open(self) -> None:
+        if self.is_closed:
+            raise RuntimeError("the client is closed")
+
+    @contextmanager
+    def attempt(self, report: Callable[[NoResponse], None]) -> Iterator[None]:
+        """Like `on_failure`. An operation that outlives its client must still report its earlier attempts."""
+        try:
+            with on_failure(report):
+                yield
+        except RuntimeError:
+            if not self.is_closed:
+                raise
+            report(NoResponse("the client was closed"))
+
+    @property
+    def is_closed(self) -> bool:
+        raise NotImplementedError
+
     def _open(self) -> None:
         """Creates the pool of connections and its limits."""
         raise NotImplementedError

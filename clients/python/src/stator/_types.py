@@ -34,6 +34,7 @@ MAX_INCREMENTS_IN_FLIGHT = 8
 MAX_IDLE_COUNTERS = 10_000
 MAX_WRITER_IDLE_MS = 300_000
 """Half of the time for which nodes accept an id; the rest is for retries."""
+MAX_TOTAL = 2**63 - 1
 DEFAULT_PAGE = 100
 
 
@@ -75,7 +76,7 @@ class Writers:
         with self._mutex:
             idle = self._idle.get(counter)
             last = idle.pop() if idle else None
-        if last is None or now - last.since > MAX_WRITER_IDLE_MS:
+        if last is None or now - last.since > MAX_WRITER_IDLE_MS or abs(last.total + amount) > MAX_TOTAL:
             tally = Tally.first(amount)
         else:
             tally = Tally(last.writer, last.sequence + 1, last.total + amount, last.since)
