@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 	"net/http"
+	"strings"
 	"time"
 )
 
@@ -141,10 +142,11 @@ func (b *Bucket[T]) Update(
 			turn.complete()
 			return value, nil
 		}
-		if !errors.Is(err, ErrConditionFailed) {
+		hasExpired := errors.Is(err, ErrRefused) && strings.Contains(err.Error(), "Stator-Expires")
+		if !hasExpired && !errors.Is(err, ErrConditionFailed) {
 			return zero, err
 		}
-		isFencedOff := collected.headers["stator-fence"] != "" && details(err).Version == entry.Version
+		isFencedOff := !hasExpired && collected.headers["stator-fence"] != "" && details(err).Version == entry.Version
 		if isFencedOff || !route.now().Before(deadline) {
 			return zero, err
 		}

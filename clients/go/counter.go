@@ -74,6 +74,10 @@ func (c *Counter) add(ctx context.Context, amount int64) ([]byte, error) {
 	now := time.Now()
 	next := c.client.writers.take(c.object, amount, now)
 	document, err := c.update(ctx, map[string]any{"tally": next})
+	// Each cancelled or failed increment has used up an id.
+	if hasCode(err, "too-many-entries") {
+		return c.updateOnce(ctx, map[string]any{"add": amount})
+	}
 	// After an error the total is in doubt, so the writer is dropped.
 	if err == nil {
 		next.Since = now.UnixMilli()

@@ -19,6 +19,8 @@ type node struct {
 	url      string
 	isSeed   bool
 	isMember bool
+	// isNew is true until a discovered node has responded. It gets no requests, since its address may be unreachable.
+	isNew bool
 	// isAvoided is false while the node gets its share of the requests.
 	isAvoided bool
 	probeAt   time.Time
@@ -52,10 +54,16 @@ func newNodes(seeds []string, areMembers bool) *nodes {
 func (n *nodes) count() int {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
-	return len(n.known)
+	count := 0
+	for _, known := range n.known {
+		if !known.isNew {
+			count++
+		}
+	}
+	return count
 }
 
-// order returns all nodes, the best first.
+// order returns the nodes that may get requests, the best first.
 func (n *nodes) order() []string {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
@@ -63,6 +71,7 @@ func (n *nodes) order() []string {
 	var avoided []*node
 	for _, known := range n.known {
 		switch {
+		case known.isNew:
 		case known.isAvoided:
 			avoided = append(avoided, known)
 		case known.isMember:
@@ -88,7 +97,7 @@ func (n *nodes) setMembers(members []string, now time.Time) {
 	n.known = slices.DeleteFunc(n.known, func(known *node) bool { return !known.isSeed && !known.isMember })
 	for _, i := range rand.Perm(len(members)) {
 		if n.find(members[i]) == nil {
-			added := &node{url: members[i], isMember: true, isAvoided: true, probeAt: now, avoidance: minAvoidance}
+			added := &node{url: members[i], isMember: true, isNew: true, isAvoided: true, probeAt: now, avoidance: minAvoidance}
 			n.known = append(n.known, added)
 		}
 	}
@@ -101,15 +110,13 @@ func (n *nodes) isSeed(url string) bool {
 }
 
 // claimProbe returns a node whose probe is due. It counts as failed until it passes, so only one caller waits for it.
-func (n *nodes) claimProbe(now time.Time) (string, bool) {
+func (n *nodes) claimProbe(now time.Time, onlyNew bool) (string, bool) {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
 	// Without a healthy node, the request itself is the probe.
-	if !slices.ContainsFunc(n.known, func(known *node) bool { return !known.isAvoided }) {
-		return "", false
-	}
+	onlyNew = onlyNew || !slices.ContainsFunc(n.known, func(known *node) bool { return !known.isAvoided })
 	for _, known := range n.known {
-		if known.isAvoided && !known.probeAt.After(now) {
+		if known.isAvoided && !known.probeAt.After(now) && (known.isNew || !onlyNew) {
 			known.avoid(now)
 			return known.url, true
 		}
@@ -118,11 +125,11 @@ func (n *nodes) claimProbe(now time.Time) (string, bool) {
 }
 
 // passedProbe keeps the avoidance: a node that is cut off from its peers passes probes, and fails requests.
-func (n *nodes) passedProbe(url string) {
+func (n *nodes) passedProbe(url string, isLastResort bool) {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
 	if known := n.find(url); known != nil {
-		known.isAvoided = false
+		known.isNew, known.isAvoided = false, known.isAvoided && isLastResort
 	}
 }
 

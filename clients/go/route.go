@@ -145,11 +145,11 @@ func (r *route) discover(ctx context.Context, timeout time.Duration) {
 }
 
 // probeDueNode lets a new or failed node get requests again if it responds.
-func (r *route) probeDueNode(ctx context.Context, timeout time.Duration) {
+func (r *route) probeDueNode(ctx context.Context, timeout time.Duration, isRetry bool) {
 	if r.ended(ctx) != nil {
 		return
 	}
-	node, ok := r.nodes.claimProbe(r.now())
+	node, ok := r.nodes.claimProbe(r.now(), isRetry)
 	if !ok {
 		return
 	}
@@ -163,8 +163,8 @@ func (r *route) probeDueNode(ctx context.Context, timeout time.Duration) {
 	defer r.mutex.Unlock()
 	// An older node ignores the header that names the cluster, so it only serves as a last resort.
 	isOurs := r.nodes.isSeed(node) || hasCluster && document.Cluster == r.cluster
-	if isOurs && result.isFromNode() {
-		r.nodes.passedProbe(node)
+	if result.isFromNode() {
+		r.nodes.passedProbe(node, !isOurs)
 	}
 }
 
@@ -258,9 +258,7 @@ func (r *route) newAttempts(ctx context.Context, timeout time.Duration) *attempt
 
 func (a *attempts) send(ctx context.Context, req request) response {
 	a.route.discover(ctx, min(a.share, a.timeout/4))
-	if a.count == 0 {
-		a.route.probeDueNode(ctx, a.share)
-	}
+	a.route.probeDueNode(ctx, a.share, a.count > 0)
 	a.node = slices.MinFunc(a.route.nodes.order(), func(x, y string) int { return a.turns[x] - a.turns[y] })
 	result := a.exchange(ctx, a.route.address(a.node, req))
 	a.count++

@@ -17,13 +17,13 @@ func TestFailedNodeIsAvoidedUntilItPassesAProbe(t *testing.T) {
 	now := epoch
 	for _, seconds := range []time.Duration{1, 2, 4, 8, 16, 30, 30} {
 		now = now.Add(seconds * time.Second)
-		_, isEarly := n.claimProbe(now.Add(-1))
-		url, _ := n.claimProbe(now)
+		_, isEarly := n.claimProbe(now.Add(-1), false)
+		url, _ := n.claimProbe(now, false)
 		if isEarly || url != "a" || n.order()[0] != "b" {
 			t.Fatalf("after %d s: early: %v, probe: %q, order: %v", seconds, isEarly, url, n.order())
 		}
 	}
-	n.passedProbe("a")
+	n.passedProbe("a", false)
 	eventually(t, "a gets requests", func() bool { return n.order()[0] == "a" })
 }
 
@@ -31,7 +31,7 @@ func TestLoadBalancerIsUsedWhileNoMemberIsHealthy(t *testing.T) {
 	n := newNodes([]string{"balancer"}, false)
 	n.setMembers([]string{"a"}, epoch)
 	before := n.order()
-	n.passedProbe("a")
+	n.passedProbe("a", false)
 	if after := n.order(); before[0] != "balancer" || !slices.Equal(after, []string{"a", "balancer"}) {
 		t.Fatal(before, after)
 	}

@@ -101,9 +101,7 @@ func (s *stream) run(ctx context.Context) error {
 func (s *stream) pickNode(ctx context.Context) {
 	route := s.client.route
 	route.discover(ctx, share(ctx, route.timeout))
-	if s.failures == 0 {
-		route.probeDueNode(ctx, share(ctx, route.timeout))
-	}
+	route.probeDueNode(ctx, share(ctx, route.timeout), s.failures > 0)
 	order := route.nodes.order()
 	if len(order) == 1 {
 		s.maxSilence = s.maxSilenceLimit

@@ -192,6 +192,35 @@ def test_a_retry_does_not_reach_another_cluster(language, node, db, name):
     assert (statuses, db.bucket(name).get("key").values) == ([], [])
 
 
+def test_a_member_that_never_responds_gets_only_probes(language, name):
+    """As behind a load balancer, whose members' own addresses can't be reached."""
+    statuses = [503] * 3
+
+    def respond(request):
+        if request.path.startswith("/v1/members"):
+            return members("ours", first, second)
+        return statuses.pop() if statuses else 200, 1
+
+    with MockNode(respond) as balancer, MockNode(lambda _: None) as first, MockNode(lambda _: None) as second:
+        assert language.connect(balancer.url).bucket(name).get("key").value == 1
+    assert (reads(first), reads(second)) == (0, 0)
+
+
+def test_a_counter_without_room_for_ids_still_counts(language, name):
+    def respond(request):
+        update = json.loads(request.body)
+        return (429, {"type": "/problems/too-many-entries"}) if "tally" in update else (200, 40 + update["add"])
+
+    with MockNode(respond) as mock:
+        assert language.connect(mock.url, discover=False).counter(name, "counter").add(2) == 42
+
+
+def test_an_update_reads_again_if_the_value_expires_meanwhile(language, name):
+    responses = [(200, 5), (400, {"detail": "Stator-Expires is invalid"}), (404, {}), (200, {})]
+    with MockNode(lambda _: responses.pop(0)) as mock:
+        assert language.connect(mock.url, discover=False).bucket(name).update("key", increment) == 1
+
+
 def test_a_new_member_gets_requests(language, name):
     def respond(request):
         return members("ours", *serving) if request.path.startswith("/v1/members") else (200, 1)

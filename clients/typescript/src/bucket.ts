@@ -253,9 +253,9 @@ export class Bucket<T> {
         await this.#store(key, value, entry.context, headers);
         return value;
       } catch (error) {
-        if (!(error instanceof ConditionFailedError)) throw error;
-        const isFencedOff = fence !== undefined && error.version === entry.version;
-        if (isFencedOff || performance.now() >= deadline) throw error;
+        const isOutdated = error instanceof ConditionFailedError && (fence === undefined || error.version !== entry.version);
+        const hasExpired = error instanceof RefusedError && error.status === 400 && error.message.includes("Stator-Expires");
+        if (!(isOutdated || hasExpired) || performance.now() >= deadline) throw error;
       }
       await this.#route.timers.sleep(pause(attempt));
     }

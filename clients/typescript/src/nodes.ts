@@ -12,10 +12,12 @@ interface Health {
   /** Undefined while the node gets its share of the requests. */
   probeAt: number | undefined;
   avoidanceMs: number;
+  /** Discovered, but it has never responded. It gets no requests, since its address may be unreachable from here. */
+  isNew: boolean;
 }
 
 function newHealth(probeAt?: number): Health {
-  return { probeAt, avoidanceMs: MIN_AVOIDANCE_MS };
+  return { probeAt, avoidanceMs: MIN_AVOIDANCE_MS, isNew: probeAt !== undefined };
 }
 
 function avoid(health: Health, now: number): void {
@@ -47,7 +49,7 @@ export class Nodes {
   }
 
   get size(): number {
-    return this.#health.size;
+    return [...this.#health.values()].filter(({ isNew }) => !isNew).length;
   }
 
   /** The best node among those with the lowest penalty. */
@@ -55,7 +57,8 @@ export class Nodes {
     const members: string[] = [];
     const others: string[] = [];
     const avoided: [string, number][] = [];
-    for (const [node, { probeAt }] of this.#health) {
+    for (const [node, { probeAt, isNew }] of this.#health) {
+      if (isNew) continue;
       if (probeAt !== undefined) avoided.push([node, probeAt]);
       else (this.#members.has(node) ? members : others).push(node);
     }
@@ -75,19 +78,21 @@ export class Nodes {
   }
 
   /** A node whose probe is due. It counts as failed until it passes, so that only one caller waits for it. */
-  claimProbe(now: number): string | undefined {
+  claimProbe(now: number, onlyNew: boolean): string | undefined {
     const all = [...this.#health];
     // Without a healthy node, the request itself is the probe.
-    if (all.every(([, { probeAt }]) => probeAt !== undefined)) return undefined;
-    const due = all.find(([, { probeAt }]) => probeAt !== undefined && probeAt <= now);
+    onlyNew ||= all.every(([, { probeAt }]) => probeAt !== undefined);
+    const due = all.find(([, { probeAt, isNew }]) => probeAt !== undefined && probeAt <= now && (isNew || !onlyNew));
     if (due) avoid(due[1], now);
     return due?.[0];
   }
 
   /** Keeps the avoidance: a node that is cut off from its peers passes probes, and fails requests. */
-  passedProbe(node: string): void {
+  passedProbe(node: string, { isLastResort }: { isLastResort: boolean }): void {
     const health = this.#health.get(node);
-    if (health) health.probeAt = undefined;
+    if (!health) return;
+    health.isNew = false;
+    if (!isLastResort) health.probeAt = undefined;
   }
 
   succeeded(node: string): void {

@@ -167,15 +167,15 @@ export class Route {
   }
 
   /** Lets a new or failed node get requests again if it responds. */
-  async probeDueNode(timeoutMs = this.timeoutMs / 4): Promise<void> {
-    const node = this.nodes.claimProbe(performance.now());
+  async probeDueNode(isRetry: boolean, timeoutMs = this.timeoutMs / 4): Promise<void> {
+    const node = this.nodes.claimProbe(performance.now(), isRetry);
     if (node === undefined) return;
     const result = await this.exchange(node, MEMBERS, Math.min(timeoutMs, MAX_PROBE_TIMEOUT_MS));
     if (result instanceof NoResponse || result.status >= 500) return;
     const cluster = clusterOf(result);
     // An older node ignores the header that names the cluster, so it only serves as a last resort.
     const isOurs = this.nodes.isSeed(node) || (Boolean(cluster) && cluster === this.#cluster);
-    if (isOurs && "stator-request-id" in result.headers) this.nodes.passedProbe(node);
+    if ("stator-request-id" in result.headers) this.nodes.passedProbe(node, { isLastResort: !isOurs });
   }
 
   /** Sends a request once it is its turn. Its timeout starts then. */
@@ -243,7 +243,7 @@ export class Attempts {
   async send(request: Request): Promise<Response | NoResponse> {
     const turnsOf = (node: string): number => this.#turns.get(node) ?? 0;
     await this.#route.discover(this.#timeoutMs / 4);
-    if (this.#count === 0) await this.#route.probeDueNode(this.#timeoutMs / 4);
+    await this.#route.probeDueNode(this.#count > 0, this.#timeoutMs / 4);
     this.node = this.#route.nodes.choose(turnsOf);
     const result = await this.#exchange(request);
     const wasSilent = result instanceof NoResponse && result.timedOut;

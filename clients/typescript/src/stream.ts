@@ -63,7 +63,7 @@ export async function* stream<L, T>(route: Route, reader: Reader<L, T>): AsyncGe
   let [node, failures, timeouts, deadline] = ["", 0, 0, 0];
   while (!signal?.aborted) {
     await route.discover();
-    if (failures === 0) await route.probeDueNode();
+    await route.probeDueNode(failures > 0);
     node = nodes.choose((other) => Number(other === node));
     let result: Response | NoResponse = new NoResponse("the response has ended early");
     try {

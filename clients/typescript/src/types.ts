@@ -212,7 +212,13 @@ export class Counter extends Typed {
     checkAmount(amount);
     if (!isStrong(this.bucket)) {
       const names = [this.bucket, this.key];
-      return totalAfter(amount, await this.writers.add(names, BigInt(amount), (update) => this.post(update)));
+      try {
+        return totalAfter(amount, await this.writers.add(names, BigInt(amount), (update) => this.post(update)));
+      } catch (error) {
+        // Each failed increment has used up an id.
+        if (!(error instanceof RefusedError && error.code === "too-many-entries")) throw error;
+      }
+      return totalAfter(amount, await this.post({ add: amount }, { atMostOnce: true }));
     }
     const path = this.target({ add: String(amount) });
     const { body } = await this.route.send({ method: "POST", target: path, headers: idempotencyKey() });

@@ -20,6 +20,8 @@ class _Health:
     probe_at: float | None
     """None while the node gets its share of the requests."""
     avoidance: float = MIN_AVOIDANCE
+    is_new: bool = False
+    """Discovered, but it has never responded. It gets no requests, since its address may be unreachable from here."""
 
 
 class Nodes:
@@ -37,47 +39,49 @@ class Nodes:
         self._mutex = threading.Lock()
 
     def __len__(self) -> int:
-        return len(self._health)
+        return sum(not health.is_new for health in self._health.copy().values())
 
     def after_fork(self) -> None:
         self._mutex = threading.Lock()
 
     def order(self) -> list[str]:
-        """All nodes, the best first."""
+        """The nodes that may get requests, the best first."""
         with self._mutex:
             healthy = [node for node, health in self._health.items() if health.probe_at is None]
             members = [node for node in healthy if node in self._members]
             others = [node for node in healthy if node not in self._members]
             avoided = sorted((at, node) for node, health in self._health.items() if (at := health.probe_at) is not None)
+            new = {node for node, health in self._health.items() if health.is_new}
         first = RANDOM.randrange(len(members) or 1)
-        return members[first:] + members[:first] + others + [node for _, node in avoided]
+        return members[first:] + members[:first] + others + [node for _, node in avoided if node not in new]
 
     def set_members(self, members: Iterable[str], now: float) -> None:
         with self._mutex:
             self._members = set(members)
             known = [*self._seeds, *RANDOM.sample(sorted(self._members), len(self._members))]
-            self._health = {node: self._health.get(node) or _Health(now) for node in known}
+            self._health = {node: self._health.get(node) or _Health(now, is_new=True) for node in known}
 
     def is_seed(self, node: str) -> bool:
         return node in self._seeds
 
-    def claim_probe(self, now: float) -> str | None:
+    def claim_probe(self, now: float, *, only_new: bool) -> str | None:
         """A node whose probe is due. It counts as failed until it passes, so that only one caller waits for it."""
         with self._mutex:
             # Without a healthy node, the request itself is the probe.
-            if all(health.probe_at is not None for health in self._health.values()):
-                return None
+            only_new |= all(health.probe_at is not None for health in self._health.values())
             for node, health in self._health.items():
-                if health.probe_at is not None and health.probe_at <= now:
+                if health.probe_at is not None and health.probe_at <= now and (health.is_new or not only_new):
                     self._avoid(health, now)
                     return node
         return None
 
-    def passed_probe(self, node: str) -> None:
+    def passed_probe(self, node: str, *, is_last_resort: bool) -> None:
         """Keeps the avoidance: a node that is cut off from its peers passes probes, and fails requests."""
         with self._mutex:
             if health := self._health.get(node):
-                health.probe_at = None
+                health.is_new = False
+                if not is_last_resort:
+                    health.probe_at = None
 
     def succeeded(self, node: str) -> None:
         with self._mutex:

@@ -155,6 +155,10 @@ class BucketSteps(Generic[T]):
                 is_fenced_off = fence is not None and error.version == entry.version
                 if is_fenced_off or time.monotonic() >= deadline:
                     raise
+            except RefusedError as error:
+                has_expired = error.status == 400 and "Stator-Expires" in str(error)
+                if not has_expired or time.monotonic() >= deadline:
+                    raise
             yield Sleep(pause(next(attempts)))
 
     def _get_many(self, keys: Iterable[str]) -> Steps[dict[str, Entry[T]]]:

@@ -172,9 +172,9 @@ class Route:
         except (ValueError, KeyError, TypeError):
             return  # The request that follows reports the cause.
 
-    def probe_due_node(self, timeout: float) -> Steps[None]:
+    def probe_due_node(self, timeout: float, *, is_retry: bool) -> Steps[None]:
         """Lets a new or failed node get requests again if it responds."""
-        if not (node := self.nodes.claim_probe(time.monotonic())):
+        if not (node := self.nodes.claim_probe(time.monotonic(), only_new=is_retry)):
             return
         result = yield self.address(node, MEMBERS, min(timeout, MAX_PROBE_TIMEOUT))
         if not isinstance(result, Response) or result.status >= 500:
@@ -185,8 +185,8 @@ class Route:
             cluster = None
         # An older node ignores the header that names the cluster, so it only serves as a last resort.
         is_ours = self.nodes.is_seed(node) or (cluster and cluster == self._cluster)
-        if is_ours and "stator-request-id" in result.headers:
-            self.nodes.passed_probe(node)
+        if "stator-request-id" in result.headers:
+            self.nodes.passed_probe(node, is_last_resort=not is_ours)
 
     def send(self, request: Request, timeout: float | None = None) -> Steps[Response]:
         """Tries the nodes in turn until one decides, a retry is unsafe, or the time is over."""
@@ -235,8 +235,7 @@ class Attempts:
     def send(self, request: Request) -> Steps[Response | NoResponse]:
         route = self._route
         yield from route.discover(self._timeout / 4)
-        if not self._count:
-            yield from route.probe_due_node(self._timeout / 4)
+        yield from route.probe_due_node(self._timeout / 4, is_retry=self._count > 0)
         self.node = min(route.nodes.order(), key=self._turns.__getitem__)
         result = yield from self._exchange(request)
         self._count += 1

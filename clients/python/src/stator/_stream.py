@@ -47,8 +47,7 @@ class Stream(Generic[T]):
     def connect(self) -> Steps[Send]:
         """The request to stream next."""
         yield from self.discover()
-        if not self._failures:
-            yield from self._route.probe_due_node(self._route.timeout / 4)
+        yield from self._route.probe_due_node(self._route.timeout / 4, is_retry=self._failures > 0)
         self._node = min(self._route.nodes.order(), key=lambda node: node == self._node)
         self._partial.clear()
         self._result = ENDED

@@ -152,7 +152,13 @@ class CounterSteps(TypedSteps):
         _check_amount(amount)
         if is_strong(self._bucket):
             return int((yield from self._route.send(Request("POST", self._target(add=amount), idempotency_key()))).body)
-        return (yield from self._writers.add((self._bucket, self._key), amount, self._post)) or 0
+        try:
+            return (yield from self._writers.add((self._bucket, self._key), amount, self._post)) or 0
+        except RefusedError as error:
+            # Each cancelled or failed increment has used up an id.
+            if error.code != "too-many-entries":
+                raise
+        return (yield from self._post({"add": amount}, repeatable=False)) or 0
 
 
 class SetSteps(TypedSteps):
