@@ -86,7 +86,7 @@ pub(super) async fn handle(
         throttle: Throttle::default(),
         entries: VecDeque::new(),
         has_skipped: false,
-        shows_progress: ndjson::wants_end_mark(headers),
+        progress_mark: if ndjson::wants_end_mark(headers) { b"\n" } else { b"" },
         api,
     };
     let is_scan = matches!(listing.order, Order::Token(_));
@@ -171,8 +171,8 @@ struct Listing {
     entries: VecDeque<ListEntry>,
     /// Whether keys were filtered out of the last page, in which case the next page over-fetches.
     has_skipped: bool,
-    /// Whether a page of skipped keys yields an empty line. Silence would look like a frozen node.
-    shows_progress: bool,
+    /// Sent for a page of skipped keys, since silence would look like a frozen node.
+    progress_mark: &'static [u8],
 }
 
 impl Listing {
@@ -283,8 +283,8 @@ impl Source for Listing {
         };
         self.remaining = self.remaining.map(|remaining| remaining - lines.len() as u64);
         if lines.is_empty() {
-            let is_skipping = self.shows_progress && self.has_skipped && !self.is_done();
-            return Ok(Bytes::from_static(if is_skipping { b"\n" } else { b"" }));
+            let is_skipping = self.has_skipped && !self.is_done();
+            return Ok(Bytes::from_static(if is_skipping { self.progress_mark } else { b"" }));
         }
         // Reserve memory, since a slow client may keep the lines buffered.
         let lines = lines.concat();
