@@ -1,6 +1,7 @@
 package stator
 
 import (
+	"cmp"
 	"context"
 	"encoding/base64"
 	"encoding/json"
@@ -31,6 +32,9 @@ type operation struct {
 	result batchResult
 	err    *Error
 }
+
+// isRepeatable is false for a delete without a context: a second one would remove values written since the first.
+func (op *operation) isRepeatable() bool { return op.Op != "delete" || op.Context != "" }
 
 type batchResult struct {
 	Status        int
@@ -193,7 +197,14 @@ func (r *route) executeBatch(ctx context.Context, parameters query, operations [
 	for len(operations) > 0 {
 		chunk := operations[:chunkLength(operations)]
 		operations = operations[len(chunk):]
-		r.executeChunk(ctx, "/v1/batch?"+parameters.encode(), chunk)
+		attempts := r.newAttempts(ctx, r.timeout)
+		r.executeChunk(ctx, attempts, "/v1/batch?"+parameters.encode(), chunk)
+		if slices.ContainsFunc(chunk, func(op *operation) bool { return op.err == nil }) {
+			unsettled := attempts.settle(ctx)
+			for _, op := range chunk {
+				op.err = cmp.Or(op.err, unsettled)
+			}
+		}
 		// Each further chunk would take another whole timeout.
 		if slices.ContainsFunc(chunk, func(op *operation) bool { return op.err.isTransient() }) {
 			for _, op := range operations {
@@ -219,12 +230,12 @@ func chunkLength(operations []*operation) int {
 }
 
 // executeChunk sends again only the operations that have failed, by the rules for a single request.
-func (r *route) executeChunk(ctx context.Context, target string, pending []*operation) {
+func (r *route) executeChunk(ctx context.Context, attempts *attempts, target string, pending []*operation) {
 	isWrite := pending[0].Op != "get"
-	attempts := r.newAttempts(ctx, r.timeout)
 	for r.ended(ctx) == nil {
 		req := request{method: http.MethodPost, target: target, headers: headers{"content-type": "application/json"}}
 		req.body, _ = json.Marshal(pending) // Strings and integers can't fail.
+		req.isUnrepeatable, req.isHarmlessIfLate = !slices.ContainsFunc(pending, (*operation).isRepeatable), !isWrite
 		result := attempts.send(ctx, req)
 		var document struct{ Results []batchResult }
 		isAnswer := result.answers(req)
@@ -236,7 +247,9 @@ func (r *route) executeChunk(ctx context.Context, target string, pending []*oper
 		for i, op := range pending {
 			var err *Error
 			if !isAnswer {
-				err = result.failure(attempts.node, isWrite)
+				if err = result.failure(attempts.node, isWrite); err.isInDoubt() {
+					attempts.noteDoubt(result)
+				}
 			} else if op.result = document.Results[i]; !isResult(op.result.Status, isWrite) {
 				err = response{status: op.result.Status, body: op.result.Problem}.failure(attempts.node, isWrite)
 			}
@@ -257,7 +270,7 @@ func (r *route) executeChunk(ctx context.Context, target string, pending []*oper
 		}
 		r.nodes.failed(attempts.node, r.now())
 		pending = slices.DeleteFunc(pending, func(op *operation) bool {
-			return op.err.isInDoubt() && op.Op == "delete" && op.Context == ""
+			return op.err.isInDoubt() && !op.isRepeatable()
 		})
 		if len(pending) == 0 || !attempts.backOff(ctx) {
 			return

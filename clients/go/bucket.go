@@ -5,7 +5,6 @@ import (
 	"errors"
 	"maps"
 	"net/http"
-	"strings"
 	"time"
 )
 
@@ -138,11 +137,12 @@ func (b *Bucket[T]) Update(
 		if value, err = change(value, entry.Exists()); err != nil {
 			return zero, err
 		}
-		if _, err = b.put(ctx, key, value, entry.replacedWith(collected)); err == nil {
+		replacing := entry.replacedWith(collected)
+		if _, err = b.put(ctx, key, value, replacing); err == nil {
 			turn.complete()
 			return value, nil
 		}
-		hasExpired := errors.Is(err, ErrRefused) && strings.Contains(err.Error(), "Stator-Expires")
+		hasExpired := hasCode(err, "ttl-invalid") && replacing.headers["stator-expires"] != ""
 		if !hasExpired && !errors.Is(err, ErrConditionFailed) {
 			return zero, err
 		}

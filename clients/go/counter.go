@@ -73,7 +73,7 @@ func (c *Counter) add(ctx context.Context, amount int64) ([]byte, error) {
 	}
 	now := time.Now()
 	next := c.client.writers.take(c.object, amount, now)
-	document, err := c.update(ctx, map[string]any{"tally": next})
+	document, err := c.post(ctx, map[string]any{"tally": next}, request{isHarmlessIfLate: true})
 	// Each cancelled or failed increment has used up an id.
 	if hasCode(err, "too-many-entries") {
 		return c.updateOnce(ctx, map[string]any{"add": amount})

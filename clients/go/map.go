@@ -78,7 +78,7 @@ func (m *Map) add(ctx context.Context, field string, amount int64) ([]byte, erro
 	}
 	if !isStrong(m.object.bucket) {
 		// A deleted or expired map forgets its ids, so a running tally would bring its old total back.
-		document, err := m.update(ctx, change("tally", firstTally(amount, time.Now())))
+		document, err := m.post(ctx, change("tally", firstTally(amount, time.Now())), request{isHarmlessIfLate: true})
 		if !hasCode(err, "too-many-entries") {
 			return document, err
 		}

@@ -1,6 +1,7 @@
 package stator
 
 import (
+	"cmp"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -25,7 +26,11 @@ type node struct {
 	isAvoided bool
 	probeAt   time.Time
 	avoidance time.Duration
+	clock     *clockReading
 }
+
+// A clockReading pairs a node's time with the client's monotonic time.
+type clockReading struct{ remote, local time.Time }
 
 func (n *node) avoid(now time.Time) {
 	n.isAvoided, n.probeAt = true, now.Add(n.avoidance)
@@ -37,10 +42,11 @@ func (n *node) avoid(now time.Time) {
 // Requests are spread over the healthy members. A new or failed member must pass a probe first. An endpoint that
 // isn't a member's own address, such as a load balancer, is used while no member is healthy.
 type nodes struct {
-	mutex      sync.Mutex
-	known      []*node
-	tokens     float64
-	refilledAt time.Time
+	mutex       sync.Mutex
+	known       []*node
+	tokens      float64
+	refilledAt  time.Time
+	latestClock *clockReading
 }
 
 func newNodes(seeds []string, areMembers bool) *nodes {
@@ -149,6 +155,25 @@ func (n *nodes) failed(url string, now time.Time) {
 	if known := n.find(url); known != nil && (!known.isAvoided || !known.probeAt.After(now)) {
 		known.avoid(now)
 	}
+}
+
+func (n *nodes) setClock(url string, reading clockReading) {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	n.latestClock = &reading
+	if known := n.find(url); known != nil {
+		known.clock = &reading
+	}
+}
+
+// clock returns the node's latest reading, or nil. Another node's stands in until this one has sent its time.
+func (n *nodes) clock(url string) *clockReading {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	if known := n.find(url); known != nil {
+		return cmp.Or(known.clock, n.latestClock)
+	}
+	return n.latestClock
 }
 
 // reserveRetry returns the time until the budget allows a retry, or false if that is later than maxWait.

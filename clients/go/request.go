@@ -30,9 +30,26 @@ type request struct {
 	body    []byte
 	// isUnrepeatable forbids another attempt after one with an unknown outcome.
 	isUnrepeatable bool
+	// isHarmlessIfLate is set for a tally, which has an id, and for a batch of reads.
+	isHarmlessIfLate bool
+	// connectTimeout, if set, is a shorter timeout for connecting, including the TLS handshake.
+	connectTimeout time.Duration
 }
 
 func (r request) isWrite() bool { return r.method != http.MethodGet }
+
+// needsDeadline reports whether a delayed attempt could undo a write that follows the acknowledged retry.
+func (r request) needsDeadline() bool {
+	return r.isWrite() && !r.isUnrepeatable && !r.isHarmlessIfLate && r.headers["idempotency-key"] == ""
+}
+
+// withHeader returns a copy that has this header too.
+func (r request) withHeader(name, value string) request {
+	all := headers{name: value}
+	maps.Copy(all, r.headers)
+	r.headers = all
+	return r
+}
 
 // A response is the result of an attempt. If lost is set, it has nothing else.
 type response struct {

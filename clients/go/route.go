@@ -4,10 +4,10 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"math/rand/v2"
 	"net/http"
 	"slices"
+	"strconv"
 	"sync"
 	"time"
 )
@@ -21,6 +21,8 @@ const (
 	minShare = 100 * time.Millisecond
 	// An attempt gets more time for its body.
 	minUploadBytesPerSecond = 16 << 10
+	// A write that a node forwarded before it was killed can be applied for 2 s more.
+	maxSettling = 2500 * time.Millisecond
 )
 
 var membersRequest = request{method: http.MethodGet, target: "/v1/members"}
@@ -95,11 +97,27 @@ func (r *route) address(node string, req request) request {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
 	if r.cluster != "" && !r.nodes.isSeed(node) {
-		all := headers{"stator-cluster": r.cluster}
-		maps.Copy(all, req.headers)
-		req.headers = all
+		return req.withHeader("stator-cluster", r.cluster)
 	}
 	return req
+}
+
+// ask makes one exchange with a node, and notes the node's time.
+func (r *route) ask(ctx context.Context, node string, req request, maxSilence time.Duration) response {
+	result := r.exchange(ctx, node, r.address(node, req), maxSilence)
+	if millis, err := strconv.ParseInt(result.header.Get("Stator-Time"), 10, 64); err == nil {
+		// The response's travel time makes deadlines early, which is safe.
+		r.nodes.setClock(node, clockReading{remote: time.UnixMilli(millis), local: r.now()})
+	}
+	return result
+}
+
+// withDeadline tells the node to write nothing after expiry.
+func (r *route) withDeadline(node string, req request, expiry time.Time) request {
+	if clock := r.nodes.clock(node); clock != nil {
+		expiry = clock.remote.Add(expiry.Sub(clock.local))
+	}
+	return req.withHeader("stator-deadline", strconv.FormatInt(expiry.UnixMilli(), 10))
 }
 
 // discover refreshes the list of members if that is due.
@@ -119,7 +137,7 @@ func (r *route) discover(ctx context.Context, timeout time.Duration) {
 	}
 
 	node := r.nodes.order()[0]
-	result := r.exchange(ctx, node, r.address(node, membersRequest), timeout)
+	result := r.ask(ctx, node, membersRequest, timeout)
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
 	if result.lost != nil || result.status >= 500 {
@@ -153,7 +171,7 @@ func (r *route) probeDueNode(ctx context.Context, timeout time.Duration, isRetry
 	if !ok {
 		return
 	}
-	result := r.exchange(ctx, node, r.address(node, membersRequest), min(timeout, maxProbeTimeout))
+	result := r.ask(ctx, node, membersRequest, min(timeout, maxProbeTimeout))
 	if result.lost != nil || result.status >= 500 {
 		return
 	}
@@ -204,6 +222,9 @@ func (r *route) send(ctx context.Context, req request, timeout time.Duration) (r
 		result := attempts.send(ctx, req)
 		if result.answers(req) {
 			r.nodes.succeeded(attempts.node)
+			if err := attempts.settle(ctx); err != nil {
+				return response{}, err
+			}
 			return result, nil
 		}
 		err := result.failure(attempts.node, req.isWrite())
@@ -213,6 +234,7 @@ func (r *route) send(ctx context.Context, req request, timeout time.Duration) (r
 		}
 		if err.isInDoubt() {
 			doubt = err
+			attempts.noteDoubt(result)
 		}
 		// A later refusal says nothing about an attempt in doubt.
 		last = cmp.Or(doubt, err)
@@ -236,13 +258,15 @@ type attempts struct {
 	deadline time.Time
 	share    time.Duration
 	// An attempt with less time than shortest would only turn a clear refusal into doubt.
-	shortest time.Duration
-	turns    map[string]int
-	count    int
+	shortest  time.Duration
+	turns     map[string]int
+	count     int
+	settledAt time.Time
 
 	// Of the last attempt.
 	node        string
 	hadResponse bool
+	expiry      time.Time // Zero if it carried no deadline.
 }
 
 func (r *route) newAttempts(ctx context.Context, timeout time.Duration) *attempts {
@@ -260,7 +284,7 @@ func (a *attempts) send(ctx context.Context, req request) response {
 	a.route.discover(ctx, min(a.share, a.timeout/4))
 	a.route.probeDueNode(ctx, a.share, a.count > 0)
 	a.node = slices.MinFunc(a.route.nodes.order(), func(x, y string) int { return a.turns[x] - a.turns[y] })
-	result := a.exchange(ctx, a.route.address(a.node, req))
+	result := a.exchange(ctx, req)
 	a.count++
 	a.turns[a.node]++
 	a.hadResponse = result.lost == nil
@@ -273,18 +297,70 @@ func (a *attempts) send(ctx context.Context, req request) response {
 }
 
 func (a *attempts) exchange(ctx context.Context, req request) response {
-	if a.route.nodes.count() == 1 {
-		return a.route.exchange(ctx, a.node, req, a.limit(a.timeout))
-	}
 	upload := time.Duration(len(req.body)) * (time.Second / minUploadBytesPerSecond)
-	// A slow upload looks like a frozen node, and may take all the time. So rule that out first.
-	if upload/2 > a.share {
-		probe := a.route.address(a.node, membersRequest)
-		if lost := a.route.exchange(ctx, a.node, probe, a.limit(a.share)).lost; lost != nil {
+	share, timeout := a.share, a.share+upload
+	if a.route.nodes.count() == 1 {
+		share, timeout = a.timeout, a.timeout
+	} else if upload/2 > share {
+		// A slow upload looks like a frozen node, and may take all the time. So rule that out first.
+		if lost := a.route.ask(ctx, a.node, membersRequest, a.limit(share)).lost; lost != nil {
 			return response{lost: &noResponse{cause: lost.cause, timedOut: lost.timedOut}}
 		}
 	}
-	return a.route.exchange(ctx, a.node, req, a.limit(a.share+upload))
+	timeout, a.expiry = a.limit(timeout), time.Time{}
+	if req.isUnrepeatable {
+		return a.exchangeOnce(ctx, req, timeout)
+	}
+	if req.needsDeadline() {
+		// An upload that makes progress may outlast the timeout, but not the context.
+		a.expiry = a.route.now().Add(min(share, timeout)).Add(upload)
+		if deadline, ok := ctx.Deadline(); ok {
+			a.expiry = earlier(a.expiry, deadline)
+		}
+		req = a.route.withDeadline(a.node, req, a.expiry)
+	}
+	return a.route.ask(ctx, a.node, req, timeout)
+}
+
+// exchangeOnce limits only connecting to the share: once the request is sent, there is no attempt to save time for.
+func (a *attempts) exchangeOnce(ctx context.Context, req request, share time.Duration) response {
+	req.connectTimeout = share
+	began := a.route.now()
+	result := a.route.ask(ctx, a.node, req, a.limit(a.timeout))
+	// Callers whose contexts end first would otherwise never notice a frozen node.
+	if now := a.route.now(); result.lost != nil && now.Sub(began) > share {
+		a.route.nodes.failed(a.node, now)
+	}
+	return result
+}
+
+func earlier(a, b time.Time) time.Time {
+	if a.Before(b) {
+		return a
+	}
+	return b
+}
+
+// noteDoubt is for a last attempt that is in doubt. Unless its node said so itself, it may still be on its way.
+func (a *attempts) noteDoubt(result response) {
+	if a.expiry.IsZero() || result.isFromNode() {
+		return
+	}
+	if end := earlier(a.expiry, a.route.now().Add(maxSettling)); end.After(a.settledAt) {
+		a.settledAt = end
+	}
+}
+
+// settle waits out the attempts in doubt, so that none undoes the caller's next write. It fails if it is cut short.
+func (a *attempts) settle(ctx context.Context) *Error {
+	if a.settledAt.IsZero() {
+		return nil
+	}
+	a.route.sleep(ctx, a.settledAt.Sub(a.route.now()))
+	if cause := a.route.ended(ctx); cause != nil && a.route.now().Before(a.settledAt) {
+		return interrupted(cause, newError(ErrIndeterminate, "an earlier attempt may still arrive"))
+	}
+	return nil
 }
 
 func (a *attempts) limit(timeout time.Duration) time.Duration {

@@ -84,3 +84,17 @@ func TestLargeUploadProbesFirstAndGetsMoreTime(t *testing.T) {
 		t.Fatal(*timeouts, err)
 	}
 }
+
+func TestCancelledWaitForAnEarlierAttemptIsIndeterminate(t *testing.T) {
+	client := connect(t, "127.0.0.1:1", "127.0.0.1:2")
+	timeouts := recordAttempts(client)
+	ctx, cancel := context.WithCancel(background)
+	defer cancel()
+	client.route.sleep = func(context.Context, time.Duration) {
+		if len(*timeouts) == 2 {
+			cancel()
+		}
+	}
+	_, err := client.route.send(ctx, request{method: http.MethodPut}, long)
+	requireIs(t, err, context.Canceled, ErrIndeterminate)
+}

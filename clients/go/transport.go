@@ -81,6 +81,14 @@ func (t *transport) open(ctx context.Context, node string, req request, maxSilen
 	if err := ctx.Err(); err != nil {
 		return c, err
 	}
+	if req.connectTimeout > 0 {
+		connectTimer := time.AfterFunc(req.connectTimeout, func() {
+			if !c.hasConn.Load() {
+				cancel(errSilence)
+			}
+		})
+		defer connectTimer.Stop()
+	}
 
 	// GotConn precedes the first byte. The hooks for writes run in another goroutine, and may come too late.
 	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { c.hasConn.Store(true) }}

@@ -25,7 +25,7 @@ class Python:
 
     def set_clock(self, step):
         """Lets the clock for deadlines advance by `step` seconds per reading, or by real time if that is None."""
-        clock = SimpleNamespace(monotonic=itertools.count(time.monotonic(), step or 0).__next__)
+        clock = SimpleNamespace(monotonic=itertools.count(time.monotonic(), step or 0).__next__, time=time.time)
         _route.time = _lock.time = time if step is None else clock
 
     def simulate(self, endpoints, script):
@@ -36,7 +36,7 @@ class Python:
         now, order, attempts, result = 0, [], [], None
         route = stator.Client(endpoints, discover=False)._driver.route
         steps = route.send(_route.Request("PUT", "/"))
-        with mock.patch.object(_route, "time", SimpleNamespace(monotonic=lambda: now)):
+        with mock.patch.object(_route, "time", SimpleNamespace(monotonic=lambda: now, time=time.time)):
             try:
                 while True:
                     step, result = steps.send(result), None

@@ -216,9 +216,15 @@ def test_a_counter_without_room_for_ids_still_counts(language, name):
 
 
 def test_an_update_reads_again_if_the_value_expires_meanwhile(language, name):
-    responses = [(200, 5), (400, {"detail": "Stator-Expires is invalid"}), (404, {}), (200, {})]
+    responses = [(200, 5), (400, {"type": "/problems/ttl-invalid"}), (404, {}), (200, {})]
     with MockNode(lambda _: responses.pop(0)) as mock:
         assert language.connect(mock.url, discover=False).bucket(name).update("key", increment) == 1
+
+
+def test_an_update_is_not_repeated_if_its_own_time_to_live_is_refused(language, name):
+    responses = [(200, 5), (400, {"type": "/problems/ttl-invalid"}), (200, 5), (200, {})]
+    with MockNode(lambda _: responses.pop(0)) as mock, pytest.raises(stator.RefusedError):
+        language.connect(mock.url, discover=False).bucket(name).update("key", increment, ttl=60)
 
 
 def test_a_new_member_gets_requests(language, name):

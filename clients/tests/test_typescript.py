@@ -2,7 +2,9 @@
 
 import json
 import os
+import shutil
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -74,13 +76,21 @@ def test_commonjs_type_checks_and_runs(module, resolution):
         const likes: Counter = new Client().counter("likes", "post");
         export const add: () => Promise<number> = () => likes.add();
     """)
+    compile_program(program, module, resolution)
+    # Before 20.19, Node.js can't require an ES module.
+    env = os.environ | {"NODE_OPTIONS": "--no-experimental-require-module"} if can_require_modules() else None
+    subprocess.run(["node", program.with_suffix(".cjs")], check=True, env=env, timeout=TIMEOUT)
+
+
+def compile_program(program, module, resolution):
     tools = WORK / "typescript/node_modules"
     flags = ["--strict", "--target", "es2022", "--lib", "es2022", "--types", "node", "--typeRoots", tools / "@types"]
     flags += ["--module", module, "--moduleResolution", resolution, "--skipLibCheck"]
     subprocess.run([tools / ".bin/tsc", *flags, program], check=True, cwd=APP)
-    # Before 20.19, Node.js can't require an ES module.
-    env = os.environ | {"NODE_OPTIONS": "--no-experimental-require-module"} if can_require_modules() else None
-    subprocess.run(["node", program.with_suffix(".cjs")], check=True, env=env, timeout=TIMEOUT)
+
+
+def test_a_program_for_the_released_types_compiles():
+    compile_program(shutil.copy(Path(__file__).with_name("released.mts"), APP), "node16", "node16")
 
 
 def can_require_modules():
@@ -147,7 +157,7 @@ def test_lone_surrogates_are_refused(run):
 
 def test_a_map_keeps_a_field_or_refuses_it(run):
     run(r"""
-        const map = db.map(name, "map");
+        const map = db.exactMap(name, "map");
         const rate = new stator.PreciseNumber("1.123456789012345678");
         const kept = { ["__proto__"]: { ["__proto__"]: "a" }, id: 2n ** 62n + 1n, rate, tiny: 1e-18 };
         await map.set({ ...kept, tags: new Set(["b", "a"]), large: 2 ** 60, list: ["\uffff", "\u{10000}"] });
@@ -162,10 +172,29 @@ def test_a_map_keeps_a_field_or_refuses_it(run):
     """)
 
 
+def test_only_exact_reads_return_fields_that_no_number_holds(run):
+    run("""
+        const map = db.map(name, "map");
+        async function changed(options) {
+          const events = db.bucket(name).changes({ members: true, ...options });
+          for await (const { members } of events) if (members) return members;
+        }
+        await map.set({ exact: 2 ** 60, shortest: 1152921504606847000n });
+        assert.deepEqual(await map.get(), { exact: 2 ** 60, shortest: 2 ** 60 });
+        for (const id of [2n ** 60n + 1n, new stator.PreciseNumber("1.000000000000000001")]) {
+          await map.set({ user: { id } });
+          for (const read of [() => map.get(), () => map.page(), () => map.field("user"), changed]) {
+            await assert.rejects(read(), { name: "PrecisionError", total: `${id}` });
+          }
+          assert.deepEqual((await changed({ exact: true })).user, { id });
+        }
+    """)
+
+
 def test_large_totals_are_never_rounded(run):
     run("""
         for (const bucket of [name, `strong.${name}`]) {
-          const [counter, map, large] = [db.counter(bucket, "counter"), db.map(bucket, "map"), 2n ** 60n + 1n];
+          const [counter, map, large] = [db.counter(bucket, "counter"), db.exactMap(bucket, "map"), 2n ** 60n + 1n];
           assert.deepEqual([await counter.add(large), await map.add("field", large)], [large, large]);
           const error = { name: "PrecisionError", total: `${large + 1n}` };
           await assert.rejects(counter.add(1), error);

@@ -75,23 +75,37 @@ async function executeChunk(route: Route, query: Query, pending: Map<string, Ope
   const attempts = new Attempts(route);
   const results = new Map<string, Result>();
   do {
-    const body = JSON.stringify([...pending.values()]);
-    const request: Request = { method: "POST", target, headers: { "content-type": "application/json" }, body };
+    const request: Request = {
+      method: "POST",
+      target,
+      headers: { "content-type": "application/json" },
+      body: JSON.stringify([...pending.values()]),
+      atMostOnce: ![...pending.values()].some(isRepeatable),
+      harmlessIfLate: !isWrite,
+    };
     const items = itemsOf(request, await attempts.send(request), pending.size);
     let hasFailed = false;
     for (const [index, [key, operation]] of [...pending].entries()) {
       const { node } = attempts;
       const result = Array.isArray(items) ? resultOf(node, items[index] as Item, isWrite) : failure(node, items, isWrite);
+      if (result instanceof IndeterminateError && !Array.isArray(items)) attempts.noteDoubt(items);
       // A later refusal says nothing about an attempt in doubt.
       if (!(result instanceof StatorError && results.get(key) instanceof IndeterminateError)) results.set(key, result);
-      // Without a context, a second delete would remove values written since the first.
-      const isUnsafe = result instanceof IndeterminateError && operation.op === "delete" && !operation.context;
+      const isUnsafe = result instanceof IndeterminateError && !isRepeatable(operation);
       if (!isTransient(result) || isUnsafe) pending.delete(key);
       hasFailed ||= isTransient(result);
     }
     attempts.report({ hasFailed });
   } while (pending.size > 0 && (await attempts.backOff()));
+  const succeeded = [...results].filter(([, result]) => !(result instanceof StatorError));
+  const unsettled = succeeded.length > 0 && (await attempts.settle());
+  if (unsettled) for (const [key] of succeeded) results.set(key, unsettled);
   return results;
+}
+
+function isRepeatable({ op, context }: Operation): boolean {
+  // Without a context, a second delete would remove values written since the first.
+  return op !== "delete" || Boolean(context);
 }
 
 /** One item for each operation, or the failure of the whole request. */

@@ -1,10 +1,17 @@
 // Reads and writes of plain and strong keys.
 
 import { execute, isTransient, notSent, type Operation } from "./batch.js";
-import { Assembly, entriesOf, type Kind, kindOf } from "./documents.js";
+import { Assembly, entriesOf, type ExactField, type Kind, kindOf } from "./documents.js";
 import { ttlOf, type TtlOptions } from "./duration.js";
 import { BatchError, ConditionFailedError, RefusedError, StatorError } from "./errors.js";
-import { type ChangeEvent, changes, type ChangesOptions, type MemberChangesOptions, type MemberEvent } from "./feed.js";
+import {
+  type ChangeEvent,
+  changes,
+  type ChangesOptions,
+  type ExactChangesOptions,
+  type MemberChangesOptions,
+  type MemberEvent,
+} from "./feed.js";
 import { deletion, list, type ListedEntry, type ListedKey, type ListedLine, type ListOptions } from "./listing.js";
 import { decodeProperties, encodeProperties, type Properties, type PropertyChanges } from "./properties.js";
 import type { Queues } from "./queues.js";
@@ -188,9 +195,11 @@ export class Bucket<T> {
 
   /** Yields all objects and then each change, and continues if a node fails. */
   changes(options?: ChangesOptions & { members?: false }): AsyncGenerator<ChangeEvent<T>, void>;
+  /** The same, with changed members whose numbers are read as by `exactMap`. */
+  changes(options: ExactChangesOptions): AsyncGenerator<MemberEvent<T, ExactField>, void>;
   /** The same, with the changed members of a set or a map in place of all of it. */
   changes(options: MemberChangesOptions): AsyncGenerator<MemberEvent<T>, void>;
-  changes(options: Partial<MemberChangesOptions> = {}): AsyncGenerator<MemberEvent<T>, void> {
+  changes(options: Partial<ExactChangesOptions> = {}): AsyncGenerator<MemberEvent<T, ExactField>, void> {
     return changes(this.#route, this.name, this.#format, options);
   }
 
@@ -254,7 +263,7 @@ export class Bucket<T> {
         return value;
       } catch (error) {
         const isOutdated = error instanceof ConditionFailedError && (fence === undefined || error.version !== entry.version);
-        const hasExpired = error instanceof RefusedError && error.status === 400 && error.message.includes("Stator-Expires");
+        const hasExpired = error instanceof RefusedError && error.code === "ttl-invalid" && "stator-expires" in headers;
         if (!(isOutdated || hasExpired) || performance.now() >= deadline) throw error;
       }
       await this.#route.timers.sleep(pause(attempt));

@@ -1,4 +1,5 @@
 import { Bucket, type BucketOptions } from "./bucket.js";
+import { type ExactField, plainField } from "./documents.js";
 import { Lock, type LockOptions } from "./lock.js";
 import { Queues } from "./queues.js";
 import { Route } from "./route.js";
@@ -30,8 +31,14 @@ export class Client {
     return new StatorSet(this.#route, this.#writers, bucket, key);
   }
 
+  /** Its reads throw `PrecisionError` rather than round a number. */
   map(bucket: string, key: string): StatorMap {
-    return new StatorMap(this.#route, this.#writers, bucket, key);
+    return new StatorMap(this.#route, this.#writers, bucket, key, plainField);
+  }
+
+  /** Like `map`, but its reads return a bigint or a `PreciseNumber` where a `number` would be rounded. */
+  exactMap(bucket: string, key: string): StatorMap<ExactField> {
+    return new StatorMap(this.#route, this.#writers, bucket, key, (field) => field);
   }
 
   sortedSet(bucket: string, key: string): SortedSet {

@@ -1,12 +1,14 @@
 // Typed values as JSON, and collections that arrive in pages.
 
-import { decimalOf, parse, PreciseNumber, tagOf } from "./json.js";
+import { PrecisionError } from "./errors.js";
+import { decimalOf, parse, PreciseNumber, printsAs, tagOf } from "./json.js";
 import { wellFormed } from "./unicode.js";
 import type { Sibling } from "./values.js";
 
+export type Field = string | number | boolean | string[] | { [name: string]: Field };
 /** A number is a bigint or a `PreciseNumber` only if a `number` can't hold it. */
-export type Field = string | number | bigint | PreciseNumber | boolean | string[] | { [name: string]: Field };
-export type NewField = Field | ReadonlySet<string> | ReadonlyMap<string, NewField> | { [name: string]: NewField };
+export type ExactField = string | number | bigint | PreciseNumber | boolean | string[] | { [name: string]: ExactField };
+export type NewField = ExactField | ReadonlySet<string> | ReadonlyMap<string, NewField> | { [name: string]: NewField };
 export type Kind = "set" | "map" | "sorted set";
 
 /** The values of an object in a line of a listing or of the feed. */
@@ -39,16 +41,31 @@ export function unescape(text: string): string {
   return text.startsWith(ESCAPE) ? bytesOf(text).toString() : text;
 }
 
-function unescapeField(value: Field): Field {
+function unescapeField(value: ExactField): ExactField {
   if (Array.isArray(value)) return value.map(unescape);
   if (typeof value === "string") return unescape(value);
   if (typeof value !== "object" || value instanceof PreciseNumber) return value;
   return Object.fromEntries(Object.entries(value).map(([name, field]) => [unescape(name), unescapeField(field)]));
 }
 
-export function decodeField(document: Buffer): Field | undefined {
-  const value = parse(document.toString()) as Field | null;
+export function decodeField(document: Buffer): ExactField | undefined {
+  const value = parse(document.toString()) as ExactField | null;
   return value === null ? undefined : unescapeField(value);
+}
+
+/** Converts to a `Field`, or throws if that would round a number. */
+export function plainField(value: ExactField): Field {
+  if (typeof value === "bigint" || value instanceof PreciseNumber) {
+    const [number, text] = [Number(value), String(value)];
+    // A large double may be stored as its exact value or as its shortest text.
+    if (Number.isInteger(number) && (BigInt(number) === value || printsAs(number, text))) return number;
+    throw new PrecisionError(`a number can't hold ${text}: use exactMap, or the option exact of changes`, text);
+  }
+  return typeof value !== "object" || Array.isArray(value) ? value : convertFields(value, plainField);
+}
+
+export function convertFields<F>(fields: Record<string, ExactField>, convert: (field: ExactField) => F): Record<string, F> {
+  return Object.fromEntries(Object.entries(fields).map(([name, field]) => [name, convert(field)]));
 }
 
 /** For a counter, which would drop further decimals. */
@@ -117,8 +134,8 @@ export function kindOf(document: Buffer): Kind | undefined {
 }
 
 /** The names in a set, the fields of a map, or the scores of a sorted set by name. */
-export function membersOf(document: Buffer): Set<string> | Record<string, Field> {
-  if (kindOf(document) === "map") return decodeField(document) as Record<string, Field>;
+export function membersOf(document: Buffer): Set<string> | Record<string, ExactField> {
+  if (kindOf(document) === "map") return decodeField(document) as Record<string, ExactField>;
   const value: unknown = JSON.parse(document.toString());
   if (Array.isArray(value)) return new Set(value.map(unescape));
   const scores = Object.entries((value as { $scores: Record<string, number | string> }).$scores);

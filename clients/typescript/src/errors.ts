@@ -54,11 +54,11 @@ export class SiblingsError extends StatorError {}
 /** A stored value doesn't fit the bucket's codec. */
 export class DecodeError extends StatorError {}
 
-/** The request has succeeded, but its total doesn't fit the method's return type. Don't repeat an increment. */
+/** The request has succeeded, but a number doesn't fit the method's return type. Don't repeat an increment. */
 export class PrecisionError extends StatorError {
   constructor(
     message: string,
-    /** The exact total, as a decimal. */
+    /** The exact total or field, as a decimal. */
     readonly total: string,
   ) {
     super(message);

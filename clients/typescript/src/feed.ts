@@ -1,6 +1,16 @@
 // The change feed: its events and its position.
 
-import { Assembly, type Current, type Field, type Kind, membersOf, unescape } from "./documents.js";
+import {
+  Assembly,
+  convertFields,
+  type Current,
+  type ExactField,
+  type Field,
+  type Kind,
+  membersOf,
+  plainField,
+  unescape,
+} from "./documents.js";
 import { type Route, target } from "./route.js";
 import { keyOf, stream } from "./stream.js";
 import { type Entry, entryOf, type Format } from "./values.js";
@@ -24,6 +34,11 @@ export interface MemberChangesOptions extends ChangesOptions {
   members: boolean;
 }
 
+export interface ExactChangesOptions extends MemberChangesOptions {
+  /** Whether fields are read as by `exactMap`. */
+  exact: boolean;
+}
+
 /** Save a position after processing all earlier events, and pass it as `since` to continue. */
 export type ChangeEvent<T> =
   | { type: "put"; key: string; entry: Entry<T> }
@@ -34,10 +49,10 @@ export type ChangeEvent<T> =
  * After `collection`, whose entry has no members, forget those that the key had: all of them follow.
  * Without its last member, a collection doesn't exist.
  */
-export type MemberEvent<T> =
+export type MemberEvent<T, F = Field> =
   | ChangeEvent<T>
   | { type: "collection"; key: string; kind: Kind; entry: Entry<T> }
-  | { type: "members"; key: string; members: Set<string> | Record<string, Field>; removed: string[] };
+  | { type: "members"; key: string; members: Set<string> | Record<string, F>; removed: string[] };
 
 type PutLine = { event: "put"; key: string } & Current;
 type Line =
@@ -46,7 +61,7 @@ type Line =
   | { event: "delete"; key: string }
   | { event: "position"; position: string; caught_up: boolean };
 
-function eventOf<T>(format: Format<T>, line: Line): MemberEvent<T> | undefined {
+function eventOf<T>(format: Format<T>, line: Line, exact: boolean): MemberEvent<T, ExactField> | undefined {
   switch (line.event) {
     case "put": {
       const [key, kind] = [keyOf(line), line.paged];
@@ -54,7 +69,8 @@ function eventOf<T>(format: Format<T>, line: Line): MemberEvent<T> | undefined {
       return kind ? { type: "collection", key, kind, entry } : { type: "put", key, entry };
     }
     case "members": {
-      const members = membersOf(Buffer.from(line.value, "base64"));
+      const stored = membersOf(Buffer.from(line.value, "base64"));
+      const members = exact || stored instanceof Set ? stored : convertFields(stored, plainField);
       return { type: "members", key: keyOf(line), members, removed: line.removed.map(unescape) };
     }
     case "delete":
@@ -88,8 +104,8 @@ export function changes<T>(
   route: Route,
   bucket: string,
   format: Format<T>,
-  { prefix, since, follow = true, signal, members }: Partial<MemberChangesOptions>,
-): AsyncGenerator<MemberEvent<T>, void> {
+  { prefix, since, follow = true, signal, members, exact = false }: Partial<ExactChangesOptions>,
+): AsyncGenerator<MemberEvent<T, ExactField>, void> {
   return stream(route, {
     maxSilenceMs: () => MAX_SILENCE_MS,
     signal,
@@ -100,7 +116,7 @@ export function changes<T>(
     async *read(lines: AsyncIterable<Line>, onProgress) {
       const connected = performance.now();
       for await (const line of members ? lines : assembled(lines, onProgress)) {
-        const event = eventOf(format, line);
+        const event = eventOf(format, line, exact);
         if (!event) continue;
         // Even a feed that fails at once begins with a position.
         if (event.type !== "position" || event.caughtUp || performance.now() - connected > MIN_HEALTHY_MS) onProgress();

@@ -10,10 +10,10 @@ export type {
   UpdateOptions,
 } from "./bucket.js";
 export { Client } from "./client.js";
-export type { Field, Kind, NewField } from "./documents.js";
+export type { ExactField, Field, Kind, NewField } from "./documents.js";
 export type { TtlOptions } from "./duration.js";
 export * from "./errors.js";
-export type { ChangeEvent, ChangesOptions, MemberChangesOptions, MemberEvent } from "./feed.js";
+export type { ChangeEvent, ChangesOptions, ExactChangesOptions, MemberChangesOptions, MemberEvent } from "./feed.js";
 export { PreciseNumber } from "./json.js";
 export type { ListedEntry, ListedKey, ListOptions } from "./listing.js";
 export type { Lock, LockOptions } from "./lock.js";

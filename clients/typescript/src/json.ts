@@ -31,9 +31,14 @@ export function decimalOf(text: string): { digits: string; exponent: number } {
 function parseNumber(text: string): number | bigint | PreciseNumber {
   const number = Number(text);
   if (!/[.eE]/.test(text)) return Number.isSafeInteger(number) ? number : BigInt(text);
-  if (String(number) === text) return number;
+  return printsAs(number, text) ? number : new PreciseNumber(text);
+}
+
+/** Whether the shortest text of `number` has the same magnitude as `text`. */
+export function printsAs(number: number, text: string): boolean {
+  if (String(number) === text) return true;
   const [stored, held] = [decimalOf(text), decimalOf(String(number))];
-  return stored.digits === held.digits && stored.exponent === held.exponent ? number : new PreciseNumber(text);
+  return stored.digits === held.digits && stored.exponent === held.exponent;
 }
 
 /** The position after the closing quote of a string in valid JSON. */

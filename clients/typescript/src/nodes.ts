@@ -1,4 +1,4 @@
-// The nodes that a client knows, their health, and its budget for retries. Without I/O or a clock.
+// The nodes that a client knows, their health and time, and its budget for retries. Without I/O or a clock.
 
 import { randomInt } from "node:crypto";
 
@@ -14,6 +14,7 @@ interface Health {
   avoidanceMs: number;
   /** Discovered, but it has never responded. It gets no requests, since its address may be unreachable from here. */
   isNew: boolean;
+  clockOffsetMs?: number;
 }
 
 function newHealth(probeAt?: number): Health {
@@ -41,6 +42,7 @@ export class Nodes {
   #health: Map<string, Health>;
   #tokens = MAX_RETRY_TOKENS;
   #refilledAt = 0;
+  #latestClockOffsetMs: number | undefined;
 
   constructor(seeds: string[], { areMembers }: { areMembers: boolean }) {
     this.#seeds = shuffled(seeds);
@@ -97,13 +99,25 @@ export class Nodes {
 
   succeeded(node: string): void {
     this.#tokens = Math.min(MAX_RETRY_TOKENS, this.#tokens + RETRY_TOKENS_PER_SUCCESS);
-    if (this.#health.has(node)) this.#health.set(node, newHealth());
+    const health = this.#health.get(node);
+    if (health) Object.assign(health, newHealth());
   }
 
   failed(node: string, now: number): void {
     const health = this.#health.get(node);
     // Concurrent failures count once.
     if (health && (health.probeAt ?? now) <= now) avoid(health, now);
+  }
+
+  setClockOffset(node: string, offsetMs: number): void {
+    this.#latestClockOffsetMs = offsetMs;
+    const health = this.#health.get(node);
+    if (health) health.clockOffsetMs = offsetMs;
+  }
+
+  /** The node's time minus the client's monotonic time. Another node's stands in until this one has sent it. */
+  clockOffset(node: string): number | undefined {
+    return this.#health.get(node)?.clockOffsetMs ?? this.#latestClockOffsetMs;
   }
 
   /** The time until the budget allows a retry, or undefined if that is later than `maxWaitMs`. */

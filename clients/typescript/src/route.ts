@@ -23,8 +23,10 @@ const MAX_PAUSE_MS = 500;
 const MAX_IN_FLIGHT = 64;
 const MAX_PROBE_TIMEOUT_MS = 500;
 const MAX_QUERY = 64_000;
-/** 64 KiB a second. An attempt gets more time for its body. */
+/** 16 KiB a second. An attempt gets more time for its body. */
 const MIN_UPLOAD_BYTES_PER_MS = 16.384;
+/** A write that a node forwarded before it was killed can be applied for 2 s more. */
+const MAX_SETTLING_MS = 2500;
 const MEMBERS: Request = { method: "GET", target: "/v1/members" };
 
 export type Query = Record<string, string | number | boolean | undefined>;
@@ -102,6 +104,11 @@ export function isAnswer({ method }: Request, { status, headers }: Response): bo
   return (status >= 200 && status < 300) || (method === "GET" && (status === 300 || status === 404));
 }
 
+/** Whether a delayed attempt could undo a write that follows the acknowledged retry. */
+function needsDeadline({ method, headers, atMostOnce, harmlessIfLate }: Request): boolean {
+  return method !== "GET" && !atMostOnce && !harmlessIfLate && !headers?.["idempotency-key"];
+}
+
 function clusterOf({ body }: Response): string | undefined {
   try {
     return (JSON.parse(body.toString()) as Members).cluster;
@@ -139,8 +146,18 @@ export class Route {
     return { ...request, headers: { ...request.headers, "stator-cluster": this.#cluster } };
   }
 
-  exchange(node: string, request: Request, timeoutMs: number): Promise<Response | NoResponse> {
-    return this.transport.exchange(node, this.address(node, request), timeoutMs);
+  async exchange(node: string, request: Request, timeoutMs: number): Promise<Response | NoResponse> {
+    const result = await this.transport.exchange(node, this.address(node, request), timeoutMs);
+    const time = result instanceof NoResponse ? "" : (result.headers["stator-time"] ?? "");
+    // The response's travel time makes deadlines early, which is safe.
+    if (/^\d+$/.test(time)) this.nodes.setClockOffset(node, Number(time) - performance.now());
+    return result;
+  }
+
+  /** Tells the node to write nothing after `expiry`, a monotonic time. */
+  withDeadline(node: string, request: Request, expiry: number): Request {
+    const offsetMs = this.nodes.clockOffset(node) ?? Date.now() - performance.now();
+    return { ...request, headers: { ...request.headers, "stator-deadline": String(Math.floor(expiry + offsetMs)) } };
   }
 
   /** Refreshes the list of members if that is due. */
@@ -195,13 +212,19 @@ export class Route {
       const result = await attempts.send(request);
       if (!(result instanceof NoResponse) && isAnswer(request, result)) {
         attempts.report({ hasFailed: false });
+        const unsettled = await attempts.settle();
+        if (unsettled) throw unsettled;
         return result;
       }
       const error = failure(attempts.node, result, request.method !== "GET");
       // The idempotency key would have revealed an earlier success.
       if (error instanceof ConditionFailedError) throw error;
-      if (error instanceof IndeterminateError) doubt = error;
-      else if (!(error instanceof UnavailableError)) throw doubt ?? error;
+      if (error instanceof IndeterminateError) {
+        doubt = error;
+        attempts.noteDoubt(result);
+      } else if (!(error instanceof UnavailableError)) {
+        throw doubt ?? error;
+      }
       attempts.report({ hasFailed: true });
       // A later refusal says nothing about the attempt in doubt.
       if ((doubt && request.atMostOnce) || !(await attempts.backOff())) {
@@ -231,6 +254,9 @@ export class Attempts {
   #shareMs: number;
   #count = 0;
   #hadResponse = false;
+  /** The deadline that the last attempt carried, if any. */
+  #expiry: number | undefined;
+  #settledAt = 0;
 
   constructor(route: Route, timeoutMs = route.timeoutMs) {
     this.#route = route;
@@ -260,6 +286,21 @@ export class Attempts {
     else this.#route.nodes.succeeded(this.node);
   }
 
+  /** The last attempt is in doubt. Unless its node said so itself, it may still be on its way. */
+  noteDoubt(result: Response | NoResponse): void {
+    if (this.#expiry !== undefined && (result instanceof NoResponse || !("stator-request-id" in result.headers))) {
+      this.#settledAt = Math.max(this.#settledAt, Math.min(this.#expiry, performance.now() + MAX_SETTLING_MS));
+    }
+  }
+
+  /** Waits out the attempts in doubt, so that none undoes the caller's next write. Returns an error if cut short. */
+  async settle(): Promise<IndeterminateError | undefined> {
+    const waitMs = this.#settledAt && this.#settledAt - performance.now();
+    // Timers count whole milliseconds, and may fire one early.
+    if (waitMs <= 0 || (await this.#route.timers.sleep(Math.ceil(waitMs) + 1))) return undefined;
+    return new IndeterminateError("the client was closed, and an earlier attempt of the write may still arrive");
+  }
+
   /** Waits for the next attempt. Returns false if no time is left for one, or the client is closed. */
   async backOff(): Promise<boolean> {
     const { nodes, timers } = this.#route;
@@ -281,7 +322,18 @@ export class Attempts {
       const probe = await this.#route.exchange(this.node, MEMBERS, this.#limit(shareMs));
       if (probe instanceof NoResponse) return new NoResponse(probe.message, false, probe.timedOut);
     }
-    return this.#route.exchange(this.node, request, this.#limit(shareMs + uploadMs));
+    const timeoutMs = this.#limit(shareMs + uploadMs);
+    this.#expiry = undefined;
+    if (request.atMostOnce) {
+      // Once it is sent, there is no other attempt to save time for.
+      return this.#route.exchange(this.node, { ...request, connectTimeoutMs: timeoutMs }, this.#limit(this.#timeoutMs));
+    }
+    if (needsDeadline(request)) {
+      // An upload that makes progress may outlast the timeout.
+      this.#expiry = performance.now() + Math.min(shareMs, timeoutMs) + uploadMs;
+      request = this.#route.withDeadline(this.node, request, this.#expiry);
+    }
+    return this.#route.exchange(this.node, request, timeoutMs);
   }
 
   #limit(timeoutMs: number): number {

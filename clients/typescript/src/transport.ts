@@ -22,6 +22,10 @@ export interface Request {
   body?: Uint8Array | string;
   /** Set if it must not be sent again after an attempt with an unknown outcome. */
   atMostOnce?: boolean;
+  /** Set for a tally, which has an id, and for a batch of reads. */
+  harmlessIfLate?: boolean;
+  /** A shorter timeout for connecting, including the TLS handshake. */
+  connectTimeoutMs?: number;
 }
 
 export interface Response {
@@ -110,15 +114,24 @@ export class Transport {
     let timedOut = false;
     let timer: NodeJS.Timeout | undefined;
 
+    function timeOut(): void {
+      timedOut = true;
+      outgoing.destroy();
+    }
+
+    function requireConnection(): void {
+      // If the event loop was blocked, the connection may be there already.
+      setImmediate(() => {
+        if (!connected) timeOut();
+      });
+    }
+
     // Only waiting for the node is timed, so a slow consumer doesn't break its stream.
     async function timed<T>(waiting: Promise<T>): Promise<T> {
       let expiry: NodeJS.Immediate | undefined;
       timer = setTimeout(() => {
         // If the event loop was blocked, the response may be there already.
-        expiry = setImmediate(() => {
-          timedOut = true;
-          outgoing.destroy();
-        });
+        expiry = setImmediate(timeOut);
       }, timeoutMs);
       try {
         return await waiting;
@@ -158,7 +171,10 @@ export class Transport {
         upload(outgoing, request.body, () => timer?.refresh());
       });
     });
-    const incoming = await timed(head);
+    const connectTimer = request.connectTimeoutMs ? setTimeout(requireConnection, request.connectTimeoutMs) : undefined;
+    const incoming = await timed(head).finally(() => {
+      clearTimeout(connectTimer);
+    });
     if (!incoming) return undefined;
     const [status, chunks] = [incoming.statusCode ?? 0, receive(incoming)];
     const headers = incoming.headers as Partial<Headers>;

@@ -3,11 +3,13 @@
 import { randomUUID } from "node:crypto";
 
 import {
+  convertFields,
   decodeField,
   encodeField,
   encodeNumber,
   entriesOf,
   escape,
+  type ExactField,
   type Field,
   type Kind,
   kindOf,
@@ -59,7 +61,7 @@ const DEFAULT_PAGE = 100;
 
 type Total = number | bigint | PreciseNumber;
 
-function isTotal(value: Field | undefined): value is Total {
+function isTotal(value: ExactField | undefined): value is Total {
   return typeof value === "number" || typeof value === "bigint" || value instanceof PreciseNumber;
 }
 
@@ -80,7 +82,7 @@ function toBigInt(total: Total, advice: string): bigint {
 }
 
 /** The total after an increment, in the type of its amount. */
-function totalAfter(amount: number | bigint, field: Field | undefined): number | bigint {
+function totalAfter(amount: number | bigint, field: ExactField | undefined): number | bigint {
   const total = isTotal(field) ? field : 0;
   if (typeof amount === "bigint") return toBigInt(total, "the increment was applied, but pass a number next time");
   return toNumber(total, "the increment was applied, but pass a bigint next time");
@@ -155,7 +157,7 @@ abstract class Typed {
   }
 
   /** @internal */
-  protected async read(kind: string, isExpected: (value: Field) => boolean, member?: string): Promise<unknown> {
+  protected async read(kind: string, isExpected: (value: ExactField) => boolean, member?: string): Promise<unknown> {
     const path = this.target({ member: member && escape(member) });
     const { status, headers, body } = await this.route.send({ method: "GET", target: path });
     if (status === 404) return undefined;
@@ -180,7 +182,7 @@ abstract class Typed {
   }
 
   /** @internal */
-  protected async post(update: object, { atMostOnce = false } = {}): Promise<Field | undefined> {
+  protected async post(update: object, { atMostOnce = false, isTally = false } = {}): Promise<ExactField | undefined> {
     const { body } = await this.route.send({
       method: "POST",
       target: this.target(),
@@ -188,6 +190,7 @@ abstract class Typed {
       body: stringify(update),
       // Strong buckets promise atomic updates, and these have no id there.
       atMostOnce: atMostOnce || isStrong(this.bucket),
+      harmlessIfLate: isTally,
     });
     return decodeField(body);
   }
@@ -213,7 +216,8 @@ export class Counter extends Typed {
     if (!isStrong(this.bucket)) {
       const names = [this.bucket, this.key];
       try {
-        return totalAfter(amount, await this.writers.add(names, BigInt(amount), (update) => this.post(update)));
+        const total = await this.writers.add(names, BigInt(amount), (update) => this.post(update, { isTally: true }));
+        return totalAfter(amount, total);
       } catch (error) {
         // Each failed increment has used up an id.
         if (!(error instanceof RefusedError && error.code === "too-many-entries")) throw error;
@@ -257,29 +261,39 @@ export class StatorSet extends Typed {
   }
 }
 
-function isMap(value: Field | undefined): value is Record<string, Field> {
+function isMap(value: ExactField | undefined): value is Record<string, ExactField> {
   return typeof value === "object" && !Array.isArray(value) && !isTotal(value);
 }
 
-function fieldOf(fields: Field | undefined, name: string): Field | undefined {
+function fieldOf(fields: ExactField | undefined, name: string): ExactField | undefined {
   return isMap(fields) && Object.hasOwn(fields, name) ? fields[name] : undefined;
 }
 
 /** Named fields, each of which merges by its own type. */
-export class StatorMap extends Typed {
+export class StatorMap<F = Field> extends Typed {
+  readonly #convert: (field: ExactField) => F;
+
+  /** @internal */
+  constructor(route: Route, writers: Writers, bucket: string, key: string, convert: (field: ExactField) => F) {
+    super(route, writers, bucket, key);
+    this.#convert = convert;
+  }
+
   /** All fields. */
-  async get(): Promise<Record<string, Field>> {
-    return ((await this.read("map", isMap)) ?? {}) as Record<string, Field>;
+  async get(): Promise<Record<string, F>> {
+    return convertFields(((await this.read("map", isMap)) ?? {}) as Record<string, ExactField>, this.#convert);
   }
 
   /** About `limit` fields, in no particular order. Even a page before the last may be empty. */
-  page(options: PageOptions = {}): Promise<Page<Record<string, Field>>> {
-    return this.readPage("map", {}, options);
+  async page(options: PageOptions = {}): Promise<Page<Record<string, F>>> {
+    const { members, next } = await this.readPage("map", {}, options);
+    return { members: convertFields(members, this.#convert), next };
   }
 
   /** One field, without reading the others. */
-  field(name: string): Promise<Field | undefined> {
-    return this.read("map", () => true, name) as Promise<Field | undefined>;
+  async field(name: string): Promise<F | undefined> {
+    const field = (await this.read("map", () => true, name)) as ExactField | undefined;
+    return field === undefined ? undefined : this.#convert(field);
   }
 
   /** Replaces these fields, and keeps the others. */
@@ -296,19 +310,20 @@ export class StatorMap extends Typed {
   add(name: string, amount?: number): Promise<number>;
   async add(name: string, amount: number | bigint = 1): Promise<number | bigint> {
     checkAmount(amount);
-    const send = async (update: object, atMostOnce: boolean): Promise<number | bigint> => {
-      const fields = await this.post({ fields: { [escape(name)]: update } }, { atMostOnce });
+    const send = async (update: object): Promise<number | bigint> => {
+      const isTally = "tally" in update;
+      const fields = await this.post({ fields: { [escape(name)]: update } }, { atMostOnce: !isTally, isTally });
       return totalAfter(amount, fieldOf(fields, name));
     };
     if (!isStrong(this.bucket)) {
       try {
         // A deleted or expired map forgets its ids, so a running tally would bring its old total back.
-        return await send({ tally: firstTally(BigInt(amount)) }, false);
+        return await send({ tally: firstTally(BigInt(amount)) });
       } catch (error) {
         if (!(error instanceof RefusedError && error.code === "too-many-entries")) throw error;
       }
     }
-    return send({ add: amount }, true);
+    return send({ add: amount });
   }
 
   async #update(updates: [string, object | null][]): Promise<void> {
@@ -357,7 +372,7 @@ export class SortedSet extends Typed {
 
   /** The member's score; undefined if it is missing. */
   async score(member: string): Promise<number | undefined> {
-    const isScore = (value: Field): boolean => typeof value === "string" && value !== "" && !Number.isNaN(readScore(value));
+    const isScore = (value: ExactField): boolean => typeof value === "string" && value !== "" && !Number.isNaN(readScore(value));
     const score = (await this.read("sorted set", isScore, member)) as string | undefined;
     return score === undefined ? undefined : readScore(score);
   }

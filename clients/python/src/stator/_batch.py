@@ -54,27 +54,39 @@ def _execute_chunk(
     """Sends again only the operations that have failed, by the rules for a single request."""
     is_write = any(operation["op"] != "get" for operation in pending.values())
     path = "/v1/batch?" + encode_query({**query, "region_confirms": route.region_confirms if is_write else None})
+    headers = {"content-type": "application/json"}
     attempts = Attempts(route)
     results: dict[str, Result] = {}
     while True:
-        request = Request("POST", path, {"content-type": "application/json"}, json.dumps([*pending.values()]).encode())
+        body, repeatable = json.dumps([*pending.values()]).encode(), any(map(_is_repeatable, pending.values()))
+        request = Request("POST", path, headers, body, repeatable, harmless_if_late=not is_write)
         response = yield from attempts.send(request)
-        found = _results(attempts.node, request, response, len(pending), is_write=is_write)
+        found = _results(attempts, request, response, len(pending), is_write=is_write)
         for (key, operation), result in zip([*pending.items()], found, strict=True):
             # A later refusal says nothing about an attempt in doubt.
             if not (isinstance(result, StatorError) and isinstance(results.get(key), IndeterminateError)):
                 results[key] = result
-            is_unsafe = isinstance(result, IndeterminateError) and operation["op"] == "delete"
-            if not is_transient(result) or (is_unsafe and "context" not in operation):
+            is_unsafe = isinstance(result, IndeterminateError) and not _is_repeatable(operation)
+            if not is_transient(result) or is_unsafe:
                 del pending[key]
         attempts.report(has_failed=any(map(is_transient, found)))
         if not pending or not (yield from attempts.back_off()):
-            return results
+            break
+    if not all(isinstance(result, StatorError) for result in results.values()):
+        yield from attempts.settle()
+    return results
+
+
+def _is_repeatable(operation: Operation) -> bool:
+    # Without a context, a second delete would remove values written since the first.
+    return operation["op"] != "delete" or "context" in operation
 
 
 def _results(
-    node: str, request: Request, response: Response | NoResponse, count: int, *, is_write: bool
+    attempts: Attempts, request: Request, response: Response | NoResponse, count: int, *, is_write: bool
 ) -> list[Result]:
+    node = attempts.node
+
     def result_of(item: Mapping[str, Any]) -> Result:
         if item["status"] // 100 == 2 or (item["status"] in (300, 404) and not is_write):
             return item
@@ -87,4 +99,6 @@ def _results(
         except (ValueError, KeyError, TypeError):
             pass
         response = NoResponse("the response has ended early")
-    return [failure(node, response, is_write=is_write)] * count
+    if isinstance(error := failure(node, response, is_write=is_write), IndeterminateError):
+        attempts.note_doubt(response)
+    return [error] * count

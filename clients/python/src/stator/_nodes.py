@@ -1,4 +1,4 @@
-"""The nodes that a client knows, their health, and its budget for retries. Without I/O or a clock."""
+"""The nodes that a client knows, their health and time, and its budget for retries. Without I/O or a clock."""
 
 import random
 import threading
@@ -22,6 +22,7 @@ class _Health:
     avoidance: float = MIN_AVOIDANCE
     is_new: bool = False
     """Discovered, but it has never responded. It gets no requests, since its address may be unreachable from here."""
+    clock_offset: float | None = None
 
 
 class Nodes:
@@ -36,6 +37,7 @@ class Nodes:
         self._health = {seed: _Health(None) for seed in self._seeds}
         self._tokens = MAX_RETRY_TOKENS
         self._refilled_at = 0.0
+        self._latest_clock_offset: float | None = None
         self._mutex = threading.Lock()
 
     def __len__(self) -> int:
@@ -86,14 +88,26 @@ class Nodes:
     def succeeded(self, node: str) -> None:
         with self._mutex:
             self._tokens = min(MAX_RETRY_TOKENS, self._tokens + RETRY_TOKENS_PER_SUCCESS)
-            if node in self._health:
-                self._health[node] = _Health(None)
+            if health := self._health.get(node):
+                self._health[node] = _Health(None, clock_offset=health.clock_offset)
 
     def failed(self, node: str, now: float) -> None:
         with self._mutex:
             # Concurrent failures count once.
             if (health := self._health.get(node)) and (health.probe_at is None or health.probe_at <= now):
                 self._avoid(health, now)
+
+    def set_clock_offset(self, node: str, offset: float) -> None:
+        with self._mutex:
+            self._latest_clock_offset = offset
+            if health := self._health.get(node):
+                health.clock_offset = offset
+
+    def clock_offset(self, node: str) -> float | None:
+        """The node's time minus the client's monotonic time. Another node's stands in until this one has sent it."""
+        with self._mutex:
+            health = self._health.get(node)
+            return health.clock_offset if health and health.clock_offset is not None else self._latest_clock_offset
 
     def reserve_retry(self, now: float, max_wait: float) -> float | None:
         """The time until the budget allows a retry, or None if that is later than `max_wait`."""

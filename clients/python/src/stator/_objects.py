@@ -156,7 +156,7 @@ class BucketSteps(Generic[T]):
                 if is_fenced_off or time.monotonic() >= deadline:
                     raise
             except RefusedError as error:
-                has_expired = error.status == 400 and "Stator-Expires" in str(error)
+                has_expired = error.code == "ttl-invalid" and "stator-expires" in headers
                 if not has_expired or time.monotonic() >= deadline:
                     raise
             yield Sleep(pause(next(attempts)))

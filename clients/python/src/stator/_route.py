@@ -30,6 +30,10 @@ MAX_PROBE_TIMEOUT = 0.5
 MAX_QUERY = 64_000
 MIN_UPLOAD_RATE = 16 << 10
 """Bytes a second. An attempt gets more time for its body, which may share a slow link with others."""
+MAX_SETTLING = 2.5
+"""A write that a node forwarded before it was killed can be applied for 2 s more."""
+MAX_DEADLINE_MS = 2**53
+"""For an infinite timeout."""
 
 
 @dataclass(frozen=True)
@@ -40,10 +44,17 @@ class Request:
     body: bytes = b""
     repeatable: bool = True
     """Whether it may be sent again after an attempt with an unknown outcome."""
+    harmless_if_late: bool = False
+    """Set for a tally, which has an id, and for a batch of reads."""
 
     @property
     def is_write(self) -> bool:
         return self.method not in ("GET", "HEAD")
+
+    @property
+    def needs_deadline(self) -> bool:
+        """Whether a delayed attempt could undo a write that follows the acknowledged retry."""
+        return self.is_write and self.repeatable and not self.harmless_if_late and "idempotency-key" not in self.headers
 
 
 @dataclass(frozen=True)
@@ -65,6 +76,7 @@ class Send:
     node: str
     request: Request
     timeout: float
+    connect_timeout: float
 
 
 @dataclass(frozen=True)
@@ -147,11 +159,28 @@ class Route:
     def region_confirms_of(self, bucket: str) -> int | str | None:
         return None if bucket.startswith("strong.") else self.region_confirms
 
-    def address(self, node: str, request: Request, timeout: float) -> Send:
+    def address(self, node: str, request: Request, timeout: float, connect_timeout: float | None = None) -> Send:
         """Names the cluster to a discovered node: through a tunnel, 127.0.0.1:7411 may lead to another one."""
         if self._cluster and not self.nodes.is_seed(node):
             request = replace(request, headers={**request.headers, "stator-cluster": self._cluster})
-        return Send(node, request, timeout)
+        return Send(node, request, timeout, connect_timeout or timeout)
+
+    def exchange(
+        self, node: str, request: Request, timeout: float, connect_timeout: float | None = None
+    ) -> Steps[Response | NoResponse]:
+        result = yield self.address(node, request, timeout, connect_timeout)
+        assert result is not None
+        if isinstance(result, Response) and (millis := result.headers.get("stator-time", "")).isdecimal():
+            # The response's travel time makes deadlines early, which is safe.
+            self.nodes.set_clock_offset(node, float(millis) / 1000 - time.monotonic())
+        return result
+
+    def with_deadline(self, node: str, request: Request, expiry: float) -> Request:
+        """Tells the node to write nothing after `expiry`, a monotonic time."""
+        if (offset := self.nodes.clock_offset(node)) is None:
+            offset = time.time() - time.monotonic()
+        millis = int(min((expiry + offset) * 1000, MAX_DEADLINE_MS))
+        return replace(request, headers={**request.headers, "stator-deadline": str(millis)})
 
     def discover(self, timeout: float) -> Steps[None]:
         """Refreshes the list of members if that is due."""
@@ -159,7 +188,7 @@ class Route:
             return
         self._next_discovery = now + DISCOVERY_INTERVAL
         node = self.nodes.order()[0]
-        result = yield self.address(node, MEMBERS, timeout)
+        result = yield from self.exchange(node, MEMBERS, timeout)
         if not isinstance(result, Response) or result.status >= 500:
             self._next_discovery = 0.0
             self.nodes.failed(node, time.monotonic())
@@ -176,7 +205,7 @@ class Route:
         """Lets a new or failed node get requests again if it responds."""
         if not (node := self.nodes.claim_probe(time.monotonic(), only_new=is_retry)):
             return
-        result = yield self.address(node, MEMBERS, min(timeout, MAX_PROBE_TIMEOUT))
+        result = yield from self.exchange(node, MEMBERS, min(timeout, MAX_PROBE_TIMEOUT))
         if not isinstance(result, Response) or result.status >= 500:
             return
         try:
@@ -199,6 +228,7 @@ class Route:
             result = yield from attempts.send(request)
             if isinstance(result, Response) and is_answer(request, result):
                 attempts.report(has_failed=False)
+                yield from attempts.settle()
                 return result
             error = failure(attempts.node, result, is_write=request.is_write)
             if isinstance(error, ConditionFailedError):
@@ -206,6 +236,7 @@ class Route:
                 raise error
             if isinstance(error, IndeterminateError):
                 doubt = error
+                attempts.note_doubt(result)
             elif not isinstance(error, UnavailableError):
                 raise doubt or error
             attempts.report(has_failed=True)
@@ -231,6 +262,9 @@ class Attempts:
         self._turns: Counter[str] = Counter()
         self._count = 0
         self._had_response = False
+        # The deadline that the last attempt carried, if any.
+        self._expiry: float | None = None
+        self._settled_at = 0.0
 
     def send(self, request: Request) -> Steps[Response | NoResponse]:
         route = self._route
@@ -252,12 +286,18 @@ class Attempts:
         upload = len(request.body) / MIN_UPLOAD_RATE
         # A slow upload looks like a frozen node, and may take all the time. So rule that out first.
         if upload > 2 * share:
-            probe = yield self._route.address(self.node, MEMBERS, self._limit(share))
+            probe = yield from self._route.exchange(self.node, MEMBERS, self._limit(share))
             if isinstance(probe, NoResponse):
                 return replace(probe, maybe_sent=False)
-        result = yield self._route.address(self.node, request, self._limit(share + upload))
-        assert result is not None
-        return result
+        timeout, self._expiry = self._limit(share + upload), None
+        if not request.repeatable:
+            # Once it is sent, there is no other attempt to save time for.
+            return (yield from self._route.exchange(self.node, request, self._limit(self._timeout), timeout))
+        if request.needs_deadline:
+            # An upload that makes progress may outlast the timeout.
+            self._expiry = time.monotonic() + min(share, timeout) + upload
+            request = self._route.with_deadline(self.node, request, self._expiry)
+        return (yield from self._route.exchange(self.node, request, timeout))
 
     def _limit(self, timeout: float) -> float:
         return min(timeout, max(self._deadline - time.monotonic(), self._shortest))
@@ -267,6 +307,16 @@ class Attempts:
             self._route.nodes.failed(self.node, time.monotonic())
         else:
             self._route.nodes.succeeded(self.node)
+
+    def note_doubt(self, result: Response | NoResponse) -> None:
+        """The last attempt is in doubt. Unless its node said so itself, it may still be on its way."""
+        if self._expiry is not None and (isinstance(result, NoResponse) or "stator-request-id" not in result.headers):
+            self._settled_at = max(self._settled_at, min(self._expiry, time.monotonic() + MAX_SETTLING))
+
+    def settle(self) -> Steps[None]:
+        """Waits out the attempts in doubt, so that none undoes the caller's next write."""
+        if self._settled_at and (wait := self._settled_at - time.monotonic()) > 0:
+            yield Sleep(wait)
 
     def back_off(self) -> Steps[bool]:
         """Waits for the next attempt, or returns False if no time is left for one."""

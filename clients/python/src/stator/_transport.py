@@ -104,7 +104,7 @@ def arguments(send: Send) -> dict[str, Any]:
         "url": send.node + request.target,
         "headers": request.headers,
         "content": request.body,
-        "timeout": send.timeout,
+        "timeout": httpx.Timeout(send.timeout, connect=send.connect_timeout),
     }
 
 

@@ -7,6 +7,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Generic, Self, TypeVar
 
 from . import _json
@@ -129,11 +130,12 @@ class TypedSteps:
     def _wrong_type(self, kind: str) -> RefusedError:
         return RefusedError(f"{self._bucket}/{self._key} is not a {kind}: use another key", code="wrong-type")
 
-    def _post(self, update: object, *, repeatable: bool = True) -> Steps[Any]:
+    def _post(self, update: object, *, repeatable: bool = True, is_tally: bool = False) -> Steps[Any]:
         body = _json.dumps(update)
         # Strong buckets promise atomic updates, and these have no id there.
         repeatable = repeatable and not is_strong(self._bucket)
-        request = Request("POST", self._target(), {"content-type": "application/json"}, body, repeatable)
+        headers = {"content-type": "application/json"}
+        request = Request("POST", self._target(), headers, body, repeatable, harmless_if_late=is_tally)
         return convert(_json.loads((yield from self._route.send(request)).body), unescape)
 
 
@@ -153,7 +155,8 @@ class CounterSteps(TypedSteps):
         if is_strong(self._bucket):
             return int((yield from self._route.send(Request("POST", self._target(add=amount), idempotency_key()))).body)
         try:
-            return (yield from self._writers.add((self._bucket, self._key), amount, self._post)) or 0
+            send = partial(self._post, is_tally=True)
+            return (yield from self._writers.add((self._bucket, self._key), amount, send)) or 0
         except RefusedError as error:
             # Each cancelled or failed increment has used up an id.
             if error.code != "too-many-entries":
@@ -214,19 +217,19 @@ class MapSteps(TypedSteps):
         """Adds to a field, never twice, and returns the total that one replica knows."""
         _check_amount(amount)
 
-        def send(update: object, *, repeatable: bool) -> Steps[int]:
-            fields = yield from self._post({"fields": {escape(name): update}}, repeatable=repeatable)
+        def send(update: object, *, is_tally: bool) -> Steps[int]:
+            fields = yield from self._post({"fields": {escape(name): update}}, repeatable=is_tally, is_tally=is_tally)
             total: int = (fields or {}).get(name, 0)
             return total
 
         if not is_strong(self._bucket):
             try:
                 # A deleted or expired map forgets its ids, so a running tally would bring its old total back.
-                return (yield from send({"tally": vars(Tally.first(amount))}, repeatable=True))
+                return (yield from send({"tally": vars(Tally.first(amount))}, is_tally=True))
             except RefusedError as error:
                 if error.code != "too-many-entries":
                     raise
-        return (yield from send({"add": amount}, repeatable=False))
+        return (yield from send({"add": amount}, is_tally=False))
 
 
 def _bounds(min: float | None, max: float | None, exclude_min: bool, exclude_max: bool) -> dict[str, str]:
