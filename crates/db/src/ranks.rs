@@ -1,13 +1,13 @@
-//! Reads a sorted set by score and by position, in any bucket.
+//! Reads and trims a sorted set by score and by position, in any bucket.
 
 use std::slice;
 
 use bytes::Bytes;
 use stator_core::object::{Container, ObjectKey};
-use stator_core::types::{Document, Kind, Positions, Rank, Score, ScoreRange, parse_score};
+use stator_core::types::{Document, Kind, Positions, Rank, Score, ScoreRange, Update, parse_score};
 
-use crate::typed::{Selection, TypedObject};
-use crate::{Db, Error, MEMBER_BYTES};
+use crate::typed::{self, Selection, TypedObject};
+use crate::{Db, Error, Expiry, MEMBER_BYTES};
 
 impl Db<'_> {
     /// Returns the members at these positions within a score range.
@@ -25,6 +25,34 @@ impl Db<'_> {
         let mut members = self.select(key, &range, positions, false).await?.members;
         members.reverse();
         Ok(members)
+    }
+
+    /// Removes the members at these positions within a score range, and returns their number. A member stays if a
+    /// concurrent write may have moved it out of the selection. A strong key needs a [`crate::Draft`] for that.
+    pub async fn trim(
+        &self,
+        key: &ObjectKey,
+        range: &ScoreRange,
+        positions: Positions,
+    ) -> Result<usize, Error> {
+        let members = self.range_by_score(key, range, positions).await?.into_iter();
+        let outcome = if key.bucket().is_strong() {
+            let update = Update::Scores(members.map(|(_, name)| (name, None)).collect());
+            self.update(key, &update, Expiry::Default).await?
+        } else {
+            // Any other score may have another position.
+            let bounds = |score| {
+                if positions == Positions::ALL { range.min..=range.max } else { score..=score }
+            };
+            let members = members.map(|(score, name)| (name, bounds(score))).collect();
+            typed::trim(self, key, &members).await?
+        };
+        Ok(match (outcome.before, outcome.after) {
+            (Some(Document::Sorted(before)), Some(Document::Sorted(after))) => {
+                before.keys().filter(|name| !after.contains_key(*name)).count()
+            }
+            (before, _) => before.map_or(0, |members| members.len()),
+        })
     }
 
     pub async fn count_by_score(

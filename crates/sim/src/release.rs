@@ -21,6 +21,7 @@ use stator_core::protocol::request::{NewValue, RequestError};
 use stator_core::ring::view::View;
 use stator_core::strong::{Condition, Work};
 use stator_core::time::ClusterClock;
+use stator_core::types::Edit;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Release {
@@ -105,8 +106,12 @@ impl Release {
             | ShardMessage::ForwardStrong { .. }
             | ShardMessage::Changes { .. }
             | ShardMessage::ChangesResponse { .. } => Self::Second,
-            ShardMessage::ForwardPut { body, .. } if matches!(body.value, NewValue::Typed(_)) => {
-                Self::Second
+            ShardMessage::ForwardPut { body, .. } if let NewValue::Typed(change) = &body.value => {
+                if matches!(change.edits[..], [Edit::Trim(_)]) {
+                    Self::Current
+                } else {
+                    Self::Second
+                }
             }
             ShardMessage::StrongResponse { result, .. } => match &**result {
                 Ok(_) => Self::Second,

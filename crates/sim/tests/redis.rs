@@ -409,6 +409,40 @@ fn set_during_multi_step_command_is_not_lost() {
 }
 
 #[test]
+fn trim_spares_lifted_member() {
+    for database in [0, STRONG] {
+        for (trim, write, scores) in [
+            ("ZREMRANGEBYRANK k 0 0", "ZADD k 100 low", [Some(100.0); 2]),
+            ("ZREMRANGEBYSCORE k 0 5", "ZADD k 100 low", [Some(100.0); 2]),
+            ("ZREMRANGEBYRANK k 0 -2", "ZINCRBY k 100 low", [Some(101.0), Some(100.0)]),
+            ("ZREMRANGEBYSCORE k 0 5", "ZINCRBY k 100 low", [Some(101.0), Some(100.0)]),
+            ("ZREMRANGEBYSCORE k 0 5", "ZINCRBY k 2 low", [None, Some(2.0)]),
+        ] {
+            let serial_results = scores.map(|score| score.map_or(Reply::Null, Reply::Score));
+            for after in 0.. {
+                let node = SingleNode::new();
+                node.command(database, "ZADD k 1 low 10 high");
+                node.state().operations = 0;
+                node.state().interruption = Some((after, database, write));
+                let Reply::Integer(removed) = node.command(database, trim) else {
+                    panic!("{trim}")
+                };
+                if node.state().interruption.is_some() {
+                    assert!(after > 1, "{trim} has several steps");
+                    break;
+                }
+                let score = node.command(database, "ZSCORE k low");
+                assert!(
+                    serial_results.contains(&score),
+                    "{trim}, {write} after {after}: {score:?}"
+                );
+                assert_eq!(node.command(database, "ZCARD k"), Reply::Integer(2 - removed));
+            }
+        }
+    }
+}
+
+#[test]
 fn out_of_range_increments_report_reason() {
     let node = SingleNode::new();
     for (database, line, expected) in [

@@ -3,11 +3,13 @@
 
 mod editor;
 
+use std::ops::RangeInclusive;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::editor::Editor;
-use super::{DEDUP_RETENTION, Document, Head, MAX_ENTRIES, TypeError, Update, runs};
+use super::{DEDUP_RETENTION, Document, Head, MAX_ENTRIES, Score, TypeError, Update, runs};
 use crate::object::context::Context;
 use crate::object::entry::{put_slot, read_slot};
 use crate::object::fields::{Reader, put_bytes, put_number};
@@ -29,6 +31,7 @@ const CLIENT_ENTRY_BYTES: usize = 128;
 const CLEAR_TAG: u8 = 0;
 const WRITE_TAG: u8 = 1;
 const CONFIRM_HEAD_TAG: u8 = 2;
+const TRIM_TAG: u8 = 3;
 
 /// A write to one row of a typed object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -66,13 +69,15 @@ pub enum Edit {
     Write(Slot, Cell),
     /// Confirms a collection's head with this rank, unless it was removed meanwhile. Needs the current data format.
     ConfirmHead(Container, Stamp),
+    /// Clears the row of a sorted set's member, if its score is within these bounds.
+    Trim(RangeInclusive<Score>),
 }
 
 impl Edit {
     fn slot(&self) -> &Slot {
         match self {
             Self::Clear(slot) | Self::Write(slot, _) => slot,
-            Self::ConfirmHead(..) => &None,
+            Self::ConfirmHead(..) | Self::Trim(_) => &None,
         }
     }
 }
@@ -278,6 +283,10 @@ impl Change {
                     editor.confirm_head(*container, *rank);
                     Ok(())
                 }
+                Edit::Trim(bounds) => {
+                    editor.trim(bounds);
+                    Ok(())
+                }
             };
             // Without a quorum read, the error may only mean that this replica is stale.
             result.map_err(|error| if self.seen.is_none() { TypeError::Unsure } else { error })?;
@@ -346,6 +355,11 @@ impl Change {
                     Cell::Head(*container).encode(&mut out);
                     out.put_u64(rank.to_bits());
                 }
+                Edit::Trim(bounds) => {
+                    out.put_u8(TRIM_TAG);
+                    out.put_u64(bounds.start().0);
+                    out.put_u64(bounds.end().0);
+                }
             }
         }
         out.freeze()
@@ -378,6 +392,7 @@ impl Change {
                 CONFIRM_HEAD_TAG if let Cell::Head(container) = Cell::decode(&mut reader)? => {
                     Edit::ConfirmHead(container, Stamp::from_bits(reader.fixed_u64()?))
                 }
+                TRIM_TAG => Edit::Trim(Score(reader.fixed_u64()?)..=Score(reader.fixed_u64()?)),
                 _ => return Err(DecodeError::NotCanonical("an edit is of an unknown kind")),
             });
         }

@@ -9,8 +9,12 @@
 //! it missed. Without a read quorum, an add-only update is written blind, as if it were concurrent with all
 //! others.
 
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use futures_util::future::join_all;
+use stator_core::feature::Feature;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{Amount, Cell, Container, Entry, ObjectKey, ObjectState};
 use stator_core::protocol::request::{
@@ -19,7 +23,7 @@ use stator_core::protocol::request::{
 use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
 use stator_core::time::{Stamp, WallTime};
 use stator_core::types::{
-    Change, Document, Edit, Head, Kind, Seen, TypeError, Update, check_tallies, member_rank,
+    Change, Document, Edit, Head, Kind, Score, Seen, TypeError, Update, check_tallies, member_rank,
     member_value, rank_to_confirm, was_confirmed, was_emptied,
 };
 
@@ -52,7 +56,7 @@ pub(crate) async fn update(
     update: &Update,
     expires_at: Option<WallTime>,
 ) -> Result<UpdateOutcome, Error> {
-    let updater = Updater { db, key, update, expires_at, allows_plain: false };
+    let updater = Updater { db, key, update, expires_at, allows_plain: false, trimmed: None };
     let is_clear = matches!(update, Update::Set(document) if document.is_empty());
     match update.kind().container().filter(|_| !is_clear) {
         Some(container) => retry(|| updater.update_members(container)).await,
@@ -68,8 +72,24 @@ pub(crate) async fn insert_as_sibling(
     update: &Update,
     expires_at: Option<WallTime>,
 ) -> Result<UpdateOutcome, Error> {
-    let updater = Updater { db, key, update, expires_at, allows_plain: true };
+    let updater = Updater { db, key, update, expires_at, allows_plain: true, trimmed: None };
     retry(|| updater.update_members(container)).await
+}
+
+/// The scores at which a trim may remove each member.
+pub(crate) type ScoreBounds = BTreeMap<Bytes, RangeInclusive<Score>>;
+
+/// Removes the members of a sorted set whose scores are within their bounds.
+pub(crate) async fn trim(
+    db: &Db<'_>,
+    key: &ObjectKey,
+    bounds: &ScoreBounds,
+) -> Result<UpdateOutcome, Error> {
+    let update = &Update::Scores(bounds.keys().map(|name| (name.clone(), None)).collect());
+    db.prepare_update(update).await?;
+    let updater =
+        Updater { db, key, update, expires_at: None, allows_plain: false, trimmed: Some(bounds) };
+    retry(|| updater.update_members(Container::Sorted)).await
 }
 
 /// Refuses a put of another type than the data that was written since its context was read, because the two can't merge.
@@ -117,6 +137,7 @@ struct Updater<'a> {
     update: &'a Update,
     expires_at: Option<WallTime>,
     allows_plain: bool,
+    trimmed: Option<&'a ScoreBounds>,
 }
 
 impl<'a> Updater<'a> {
@@ -208,15 +229,13 @@ impl<'a> Updater<'a> {
         }
         let change_at = |index: usize| {
             let empty_seen = || Seen { generation: object.reply.generation, ..Seen::default() };
-            let seen = Some(rows.get(index).map_or_else(empty_seen, GetResponse::seen));
-            (
-                names[index].clone(),
-                Change {
-                    seen,
-                    head_stamps: Some(head_stamps),
-                    ..row_change(update, &names[index])
-                },
-            )
+            let (name, seen) =
+                (&names[index], rows.get(index).map_or_else(empty_seen, GetResponse::seen));
+            let change = match self.trimmed {
+                Some(bounds) => self.trim_change(&bounds[name], &seen.state, head_stamps.0),
+                None => row_change(update, name),
+            };
+            (name.clone(), Change { seen: Some(seen), head_stamps: Some(head_stamps), ..change })
         };
         let (mut after, mut rank) = (Document::empty(container), Stamp::default());
         let on_ack = |name: &Bytes, reply: PutResponse| {
@@ -250,6 +269,22 @@ impl<'a> Updater<'a> {
     ) -> Result<(TypedObject<'a>, Vec<GetResponse>), Error> {
         read_or_assume_unwritten(self.db, self.key, container, names, is_add_only(self.update))
             .await
+    }
+
+    /// Older replicas can't check a score, so in a mixed cluster the row that was read decides.
+    fn trim_change(
+        &self,
+        bounds: &RangeInclusive<Score>,
+        row: &ObjectState,
+        floor: Stamp,
+    ) -> Change {
+        let edit = if self.db.node.view().all_support(Feature::ConditionalTrims) {
+            Some(Edit::Trim(bounds.clone()))
+        } else {
+            let score = member_value(row, floor).map(|value| Score::from_value(&value));
+            score.is_some_and(|score| bounds.contains(&score)).then_some(Edit::Clear(None))
+        };
+        Change { edits: edit.into_iter().collect(), ..Change::default() }
     }
 
     /// Removes the expiry of an emptied collection, unless it was written since `object` was read. A refill sets its own,

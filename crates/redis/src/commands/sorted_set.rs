@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use stator_core::object::Amount;
-use stator_core::types::{Document, Kind, Update, parse_score};
+use stator_core::types::{Document, Kind, Positions, Update, parse_score};
 use stator_db::{MAX_DOCUMENT_BYTES, MEMBER_BYTES, UpdateOutcome};
 
 use self::range::Order::{Ascending, Descending};
@@ -284,11 +284,9 @@ async fn zrem(call: Call<'_>) -> CommandResult {
 
 /// `ZREMRANGEBYRANK` and `ZREMRANGEBYSCORE key start stop`.
 async fn zremrange(call: Call<'_>, by: RangeBy) -> CommandResult {
-    let members =
-        read_range(call, call.arg(1), Range::parse(call.args_from(2), Some((by, Ascending)))?)
-            .await?;
-    let names: Vec<Bytes> = members.into_iter().map(|(name, _)| name).collect();
-    remove(call, names).await
+    let (scores, positions) = Range::parse(call.args_from(2), Some((by, Ascending)))?.to_query();
+    let positions = if matches!(by, RangeBy::Score) { Positions::ALL } else { positions };
+    Ok(Reply::count(call.db.trim(&call.key()?, &scores, positions).await?))
 }
 
 /// `ZPOPMIN` and `ZPOPMAX key [count]`.

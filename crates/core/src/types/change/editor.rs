@@ -1,5 +1,7 @@
 //! Applies the edits of a change to a row, one at a time.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 
 use super::{Change, Minter, has_expired};
@@ -10,7 +12,9 @@ use crate::object::{
 use crate::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
 use crate::types::counter_base::{counter_base, origin};
 use crate::types::row::Row;
-use crate::types::{DEDUP_RETENTION, Document, Head, Kind, TypeError, Update, head_rank, runs};
+use crate::types::{
+    DEDUP_RETENTION, Document, Head, Kind, Score, TypeError, Update, head_rank, runs,
+};
 use crate::version::Dot;
 
 pub(super) struct Editor<'a, 'm> {
@@ -122,6 +126,12 @@ impl Editor<'_, '_> {
         self.clear_entries(slot);
         if slot.is_none() {
             self.clear_siblings();
+        }
+    }
+
+    pub(super) fn trim(&mut self, bounds: &RangeInclusive<Score>) {
+        if self.row().value(None).is_some_and(|value| bounds.contains(&Score::from_value(&value))) {
+            self.clear(None);
         }
     }
 

@@ -1,9 +1,11 @@
-//! Ranks, counts and pages from the replicas' indexes equal those of the merged rows (safety rule 26).
+//! Ranks, counts and pages from the replicas' indexes equal those of the merged rows (safety rule 26), and a trim
+//! loses no concurrent write (rule 24).
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::{join, join_all, join3};
 use stator_core::object::Container;
 use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::types::{Document, Positions, Rank, Score, ScoreRange, Update};
@@ -59,7 +61,7 @@ fn ranks_are_exact_while_replicas_differ() {
                     r: Some(Level::All),
                     ..QuorumSettings::default()
                 });
-                let (page, rank, count) = futures_util::future::join3(
+                let (page, rank, count) = join3(
                     db.range_by_score(&board, &all, page),
                     db.rank(&board, &middle, true),
                     db.count_by_score(&board, &upper),
@@ -77,4 +79,30 @@ fn ranks_are_exact_while_replicas_differ() {
         divergent_runs.update(|runs| runs + u32::from(!is_repaired));
     });
     assert!(divergent_runs.get() > 0, "an exchange always came first");
+}
+
+#[test]
+fn forwarded_trim_keeps_concurrent_scores() {
+    run_drill(4, 1, |drill| {
+        let board = key("default", "board");
+        let (via, count) = (drill.nodes_for(&board)[3], 40);
+        let members = (0..=count).map(|member| (name(member), Some(score(1))));
+        drill.update(via, &board, Update::Scores(members.collect()), Expiry::Never);
+        let remaining = drill.call(via, async move |db| {
+            let all = ScoreRange::all(false);
+            let low = ScoreRange { max: Score::new(1.0), ..all.clone() };
+            // Four writers lift all members but one, so that their writes fall between all steps of the trim.
+            let lift = async |first: usize| {
+                for member in (first..count).step_by(4) {
+                    let update = Update::Scores([(name(member), Some(score(9)))].into());
+                    db.update(&board, &update, Expiry::Never).await.expect("no faults");
+                }
+            };
+            let (trimmed, _) =
+                join(db.trim(&board, &low, Positions::ALL), join_all((0..4).map(lift))).await;
+            trimmed.and(db.range_by_score(&board, &all, Positions::ALL).await).expect("no faults")
+        });
+        let scores: Vec<Score> = remaining.into_iter().map(|(score, _)| score).collect();
+        assert_eq!(scores, vec![Score::new(9.0); count]);
+    });
 }
