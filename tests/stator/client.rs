@@ -41,6 +41,37 @@ fn requests_spread_over_members_unless_pinned() {
 }
 
 #[test]
+fn node_refuses_writes_after_their_deadline() {
+    let (_dir, node) = Node::standalone(&[]);
+    let members = node.send(&Request::get("/v1/members"));
+    let now: u64 = members.header("stator-time").expect("a time").parse().expect("a number");
+    let send =
+        |request: Request, deadline: &str| node.send(&request.header("Stator-Deadline", deadline));
+    let batch = r#"[{"op": "put", "bucket": "b", "key": "k", "text": ""}]"#;
+    let writes = || {
+        [
+            ("/v1/kv/b/plain", Request::put("/v1/kv/b/plain", "")),
+            ("/v1/kv/b/set", Request::new("POST", "/v1/kv/b/set").body(r#"{"insert": ["a"]}"#)),
+            ("/v1/kv/strong.b/k", Request::put("/v1/kv/strong.b/k", "")),
+            ("/v1/kv/b/k", Request::new("POST", "/v1/batch").body(batch)),
+        ]
+    };
+    for (path, write) in writes() {
+        let refusal = send(write, &now.to_string());
+        let text = String::from_utf8_lossy(&refusal.body);
+        assert!(text.contains("/expired"), "{text}");
+        assert!(refusal.header("stator-time").is_some());
+        assert_eq!(send(Request::get(path), "0").status, 404, "{path}");
+    }
+    for (path, write) in writes() {
+        send(write, &(now + 3_600_000).to_string());
+        assert_eq!(node.send(&Request::get(path)).status, 200, "{path}");
+    }
+    assert_eq!(send(Request::put("/v1/kv/b/k", ""), "soon").status, 400);
+    assert_eq!(send(Request::put("/v1/kv/b/k", ""), &u64::MAX.to_string()).status, 204);
+}
+
+#[test]
 fn node_refuses_request_for_another_cluster() {
     let (_dir, node) = Node::standalone(&[]);
     let members = node.send(&Request::get("/v1/members")).json();

@@ -98,7 +98,7 @@ impl FreezeDetector {
     }
 
     fn arrival(&self, next_freeze: u64) -> Arrival {
-        Arrival { freezes: self.clone(), next_freeze }
+        Arrival { freezes: self.clone(), next_freeze, deadline: None }
     }
 
     fn heartbeat(&self) {
@@ -152,11 +152,28 @@ pub(crate) struct Arrival {
     freezes: FreezeDetector,
     /// The number of the first freeze that the request may have waited through.
     next_freeze: u64,
+    /// When the client abandons the request, if it has said so.
+    deadline: Option<Instant>,
 }
 
 impl Arrival {
-    /// Refuses a request that may have waited through a freeze longer than its timeout.
+    pub(crate) fn with_deadline(self, deadline: Option<Instant>) -> Self {
+        Self { deadline, ..self }
+    }
+
+    /// Like [`Self::check`], but returns the timeout, shortened so that no replica mints the write after the deadline.
+    pub(crate) fn write_timeout(&self, timeout: Duration) -> Result<Duration, RequestError> {
+        self.check(timeout)?;
+        Ok(self
+            .deadline
+            .map_or(timeout, |at| timeout.min(at.saturating_duration_since(Instant::now()))))
+    }
+
+    /// Refuses a request that is past its deadline, or may have waited through a freeze longer than its timeout.
     pub(crate) fn check(&self, timeout: Duration) -> Result<(), RequestError> {
+        if self.deadline.is_some_and(|at| at <= Instant::now()) {
+            return Err(RequestError::Expired);
+        }
         // After the process resumes, this thread may run before the detector does.
         self.freezes.heartbeat();
         let is_too_long =

@@ -31,6 +31,7 @@ mod cluster;
 mod connection;
 mod console;
 mod console_state;
+mod deadline;
 mod guard;
 mod health;
 mod history;

@@ -68,6 +68,10 @@ impl Admission {
         &self.client
     }
 
+    pub(crate) const fn arrival(&self) -> &Arrival {
+        &self.arrival
+    }
+
     /// Charges `counts` to the rate limits, at most once per request.
     pub(crate) fn admit(&self, counts: impl FnOnce() -> RequestCounts) -> Result<(), Denied> {
         if self.is_counted {
@@ -84,9 +88,8 @@ impl Admission {
         if self.client.node.is_restricted() {
             Box::pin(self.check(&operation)).await.map_err(Box::new)?;
         }
-        if operation.is_write() {
-            self.arrival.check(timeout)?;
-        }
+        let timeout =
+            if operation.is_write() { self.arrival.write_timeout(timeout)? } else { timeout };
         let is_first = !self.has_started.swap(true, Ordering::Relaxed);
         let class = if is_first || self.class == Class::Pipelined {
             self.class

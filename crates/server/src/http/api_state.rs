@@ -144,6 +144,12 @@ impl ApiState {
         async move { (workspace.run(request).await, workspace) }
     }
 
+    /// Refuses an admin change that its client may have abandoned while it sent the body.
+    pub(super) fn check_arrival(&self) -> Result<(), Problem> {
+        let LocalNode::Request(admission) = &self.node else { return Ok(()) };
+        admission.arrival().check(self.config.request_timeout).map_err(Problem::from_write)
+    }
+
     /// Charges the request to the rate limits as a batch. Without this call, it is charged once, at its first
     /// operation.
     pub(super) fn admit(&self, counts: impl FnOnce() -> RequestCounts) -> Result<(), Problem> {

@@ -99,6 +99,7 @@ async fn set(api: SharedApi, bucket: BucketName, request: Request) -> HandlerRes
     let timeout = params.timeout(ADMIN_TIMEOUT)?;
     let (parts, mut content) = request.into_parts();
     let document = body::read_json(&api, &parts.headers, &mut content).await?;
+    api.check_arrival()?;
     let changes = PropertyChanges::parse(&document)?;
 
     let response = api.administer(AdminRequest::Bucket(bucket.clone()), timeout).await?;

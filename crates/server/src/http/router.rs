@@ -21,8 +21,8 @@ use crate::http::guard::{self, RouteClass};
 use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::sign_in::Peer;
 use crate::http::{
-    backup, batch, body, bucket, changes, cluster, console, health, kv, locate, metrics, ndjson,
-    node, openapi, replica, rescue, sign_in, staleness, stored, top, users,
+    backup, batch, body, bucket, changes, cluster, console, deadline, health, kv, locate, metrics,
+    ndjson, node, openapi, replica, rescue, sign_in, staleness, stored, top, users,
 };
 use crate::memory::{ResponseMemory, Workspace};
 use crate::workers;
@@ -170,6 +170,7 @@ impl Router {
     ) -> Response {
         let (method, requests) = (request.method().clone(), &self.anonymous.requests);
         let tag = requests.tag(request.headers());
+        let has_deadline = request.headers().contains_key(deadline::DEADLINE);
         let result = tag.scope(self.dispatch(request, client, arrival)).await;
         let mut response = requests.finish(tag, &method, result);
         if method == Method::HEAD {
@@ -178,7 +179,7 @@ impl Router {
                 response.headers_mut().entry(CONTENT_LENGTH).or_insert(length.into());
             }
         }
-        response
+        if has_deadline { deadline::with_time(response) } else { response }
     }
 
     /// Checks the client's access, and runs the route's handler.
@@ -196,6 +197,7 @@ impl Router {
         let (class, needs, anonymous) = (rule.class[index], rule.needs[index], &self.anonymous);
         guard::check(&anonymous.config, &request, class, anonymous.client.is_enforced())?;
         check_cluster(anonymous, request.headers())?;
+        let arrival = arrival.with_deadline(deadline::parse(request.headers())?);
         // Skip authentication for probes, so that a stale token can't make a healthy node appear to have
         // failed.
         let signed_in;

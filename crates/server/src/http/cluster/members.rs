@@ -12,7 +12,7 @@ use crate::http::api_state::{ApiState, SharedApi};
 use crate::http::path::Target;
 use crate::http::problem::{HandlerResult, Intent, Problem};
 use crate::http::query::{ADMIN_TIMEOUT, QueryParams};
-use crate::http::{json, node};
+use crate::http::{deadline, json, node};
 use crate::member_state::state_name;
 use crate::regions::local_members;
 
@@ -84,7 +84,7 @@ pub(in crate::http) async fn handle(api: SharedApi, request: Request) -> Handler
     };
     let document =
         Document { repairs, members, cluster: status.ring.map(|ring| ring.cluster.to_string()) };
-    Ok(json::response(StatusCode::OK, &document))
+    Ok(deadline::with_time(json::response(StatusCode::OK, &document)))
 }
 
 async fn repairs(api: &ApiState, cluster: &ClusterStatus) -> RepairsDocument {

@@ -8,6 +8,7 @@ mod backup;
 mod batch;
 mod buckets;
 mod cluster;
+mod deadline;
 mod end_mark;
 mod node;
 mod objects;
@@ -73,11 +74,9 @@ pub(in crate::http) fn path_items() -> PathItems {
 /// Generates the complete document as JSON.
 fn document() -> String {
     let mut paths = Paths::new();
-    paths.paths.extend(
-        path_items()
-            .into_iter()
-            .map(|(path, item)| (path.to_owned(), request_id::add_to(end_mark::add_to(item)))),
-    );
+    paths.paths.extend(path_items().into_iter().map(|(path, item)| {
+        (path.to_owned(), request_id::add_to(end_mark::add_to(deadline::add_to(path, item))))
+    }));
     let document: OpenApi = OpenApiBuilder::new()
         .info(
             InfoBuilder::new()

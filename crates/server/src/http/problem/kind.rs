@@ -26,6 +26,7 @@ pub(crate) const CONDITION_INVALID: Kind =
 pub(crate) const UNCONFIRMED: Kind = kind(400, "unconfirmed", "The request must be confirmed");
 pub(crate) const CONTEXT_INVALID: Kind = kind(400, "context-invalid", "The context is invalid");
 pub(crate) const CURSOR_INVALID: Kind = kind(400, "cursor-invalid", "The cursor is invalid");
+pub(crate) const DEADLINE_INVALID: Kind = kind(400, "deadline-invalid", "The deadline is invalid");
 pub(crate) const POSITION_INVALID: Kind = kind(400, "position-invalid", "The position is invalid");
 pub(crate) const HOST_INVALID: Kind = kind(400, "host-invalid", "Not exactly one Host header");
 pub(crate) const KEY_EMPTY: Kind = kind(400, "key-empty", "The key is empty");
