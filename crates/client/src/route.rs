@@ -23,7 +23,7 @@ use crate::error::ClientError;
 use crate::human::clamp_duration;
 use crate::outcome::{Effect, Outcome};
 use crate::retry::{RetryBudget, backoff, jitter, random};
-use crate::timer;
+use crate::timer::{self, Timer};
 use crate::transport::{Call, Client, problem, upload_time};
 
 /// How long a request is retried by default.
@@ -34,12 +34,16 @@ const DISCOVERY_INTERVAL: Duration = Duration::from_secs(30);
 const DISCOVERY_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The maximum number of nodes that [`Attempts::fail_over`] lets a request reach.
 const MAX_NODES_REACHED: u32 = 3;
+/// How long a write may still be minted after the node that has forwarded it is dead.
+const MAX_FORWARD_DELAY: Duration = Duration::from_millis(2_500);
 
 /// When a request may be sent again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RetryPolicy {
-    /// The request is idempotent.
+    /// The request is a read, or has an id.
     Always,
+    /// The write is idempotent, but a delayed attempt could undo later writes. So each attempt has a deadline.
+    WithDeadline,
     IfRefused,
 }
 
@@ -116,24 +120,54 @@ impl Route {
         timeout: Duration,
     ) -> Result<Response<Bytes>, ClientError> {
         let (mut attempts, mut indeterminate) = (self.attempts(timeout), None);
+        // Until then, an abandoned attempt may still start.
+        let mut in_flight_until = None;
         loop {
-            let (node, remaining) =
-                (&attempts.node, attempts.deadline.saturating_duration_since(Instant::now()));
-            let attempt =
-                send_once(node, call.clone().with_timeout(remaining.min(call.server_timeout)));
+            let (node, started_at) = (&attempts.node, Instant::now());
+            let remaining = attempts.deadline.saturating_duration_since(started_at);
+            let server_timeout = match retry {
+                RetryPolicy::IfRefused => remaining,
+                _ => remaining.min(call.server_timeout),
+            };
+            let mut call = call.clone().with_timeout(server_timeout);
             // A stalled node keeps its connections open, so leave time to try the others.
             let has_others =
                 self.nodes.lock().best(std::slice::from_ref(node.endpoint())).is_some();
-            let attempt_timeout = if has_others { timeout / 4 } else { Duration::MAX };
-            let attempt_timeout = attempt_timeout.saturating_add(upload_time(call.body.len()));
-            let result = timer::timeout(attempt_timeout, attempt).await;
+            let share = match retry {
+                _ if !has_others => Duration::MAX,
+                RetryPolicy::IfRefused => remaining.max(timeout / 4),
+                _ => timeout / 4,
+            };
+            let share = share.saturating_add(upload_time(call.body.len()));
+            let lifetime = share.min(call.head_timeout()) + call.shared_upload_time();
+            if retry == RetryPolicy::WithDeadline {
+                call.headers.insert("stator-deadline", node.clock.deadline(lifetime));
+            }
             let result =
-                result.unwrap_or_else(|_| Err(node.timeout_error(attempt_timeout, call.effect)));
+                node.wait_for(&call, &mut Timer::new(share), send_once(node, call.clone())).await;
+            let result = result.unwrap_or_else(|| Err(node.timeout_error(share, call.effect)));
             attempts.record(result.as_ref().err());
-            let Err(error) = result else { return result };
+            let Err(error) = result else {
+                if let Some(until) = in_flight_until {
+                    tokio::time::sleep_until(tokio::time::Instant::from_std(until)).await;
+                }
+                return result;
+            };
             let is_indeterminate = error.outcome() == Outcome::Indeterminate;
-            let may_retry =
-                if is_indeterminate { retry == RetryPolicy::Always } else { error.is_retryable() };
+            let is_from_node =
+                matches!(&error, ClientError::Problem(problem) if !problem.slug.is_empty());
+            if is_indeterminate && !is_from_node && retry == RetryPolicy::WithDeadline {
+                let mut until = started_at + lifetime;
+                if !matches!(error, ClientError::TimedOut { .. }) {
+                    until = until.min(Instant::now() + MAX_FORWARD_DELAY);
+                }
+                in_flight_until = in_flight_until.max(Some(until));
+            }
+            let may_retry = if is_indeterminate {
+                retry != RetryPolicy::IfRefused
+            } else {
+                error.is_retryable()
+            };
             if !(may_retry && attempts.retry(&error).await) {
                 // An earlier attempt may still take effect, so a later refusal must not hide it.
                 return Err(if is_indeterminate { error } else { indeterminate.unwrap_or(error) });

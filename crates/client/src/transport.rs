@@ -1,5 +1,6 @@
 //! Sends requests over pooled HTTP/1.1 connections, and classifies failed writes as refused or indeterminate.
 
+mod clock;
 mod failover;
 
 use std::error::Error;
@@ -8,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Either, select};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
@@ -22,6 +23,7 @@ use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use serde::de::DeserializeOwned;
 
+use self::clock::NodeClock;
 use self::failover::Failover;
 use crate::credentials::Credentials;
 use crate::endpoint::Endpoint;
@@ -37,6 +39,8 @@ use crate::tls::{self, Tls};
 const GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// The slowest upload rate that timeouts allow for, in bytes per second.
 const MIN_UPLOAD_RATE: usize = 64 * 1024;
+/// The slowest rate of an upload that shares its link with others. It applies only if the node is alive.
+const MIN_SHARED_UPLOAD_RATE: usize = 16 * 1024;
 /// How long opening a connection may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The idle time before the first TCP keepalive probe. A listing may be silent for a long time, so only
@@ -95,8 +99,14 @@ impl Call {
     }
 
     /// How long to wait for the response head. The server's timeout only starts once it has the whole body.
-    fn head_timeout(&self) -> Duration {
+    pub(crate) fn head_timeout(&self) -> Duration {
         self.server_timeout + GRACE_PERIOD + upload_time(self.body.len())
+    }
+
+    /// The further time for the upload, if the node passes a probe after [`Self::head_timeout`].
+    pub(crate) fn shared_upload_time(&self) -> Duration {
+        let bytes = self.body.len();
+        Duration::from_secs((bytes / MIN_SHARED_UPLOAD_RATE - bytes / MIN_UPLOAD_RATE) as u64)
     }
 }
 
@@ -119,6 +129,7 @@ pub struct Client {
     confirms_reads: bool,
     /// The cluster that a discovered node must belong to.
     pub(crate) cluster: Option<HeaderValue>,
+    pub(crate) clock: NodeClock,
 }
 
 impl Client {
@@ -151,6 +162,7 @@ impl Client {
             admin_token: None,
             needs_auth: Arc::default(),
             cluster: None,
+            clock: NodeClock::default(),
             failover: None,
             confirms_reads: false,
         }
@@ -296,13 +308,44 @@ impl Client {
         let (effect, timeout) = (call.effect, call.head_timeout());
         let mut timer = Timer::new(timeout);
         loop {
-            let response = timer.run(self.http.request(self.request(call.clone())?)).await;
-            match response.map_err(|_| self.timeout_error(timeout, effect))? {
+            let response = self
+                .wait_for(call, &mut timer, self.http.request(self.request(call.clone())?))
+                .await;
+            match response.ok_or_else(|| self.timeout_error(timeout, effect))? {
                 // The connector's own timeout has counted the pause. Nothing was sent yet.
                 Err(error) if error.is_connect() && timer.was_paused => {}
-                response => return response.map_err(|error| self.classify_error(&error, effect)),
+                Err(error) => return Err(self.classify_error(&error, effect)),
+                Ok(response) => {
+                    self.clock.record(response.headers());
+                    return Ok(response);
+                }
             }
         }
+    }
+
+    /// Waits for a response until `timer` expires. A slow upload looks like a frozen node, so a probe then tells
+    /// the two apart.
+    pub(crate) async fn wait_for<F: Future>(
+        &self,
+        call: &Call,
+        timer: &mut Timer,
+        response: F,
+    ) -> Option<F::Output> {
+        let (mut response, extra_time) = (Box::pin(response), call.shared_upload_time());
+        let result = timer.run(&mut response).await.ok();
+        if result.is_some() || extra_time.is_zero() {
+            return result;
+        }
+        let probe = self.http.request(self.request(Call::get("/livez".to_owned())).ok()?);
+        let probe = Box::pin(timer::timeout(SERVER_TIMEOUT + GRACE_PERIOD, probe));
+        let rest = async {
+            match select(response, probe).await {
+                Either::Left((output, _)) => Some(output),
+                Either::Right((Ok(Ok(_)), response)) => Some(response.await),
+                Either::Right(_) => None,
+            }
+        };
+        timer::timeout(extra_time, rest).await.ok()?
     }
 
     /// Sends a request and buffers the response, whatever its status.

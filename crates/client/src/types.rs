@@ -109,7 +109,7 @@ impl RingClient {
 }
 
 impl TypedObject {
-    /// Sets how long a request is retried on other nodes. The default is ten seconds. Each attempt gets
+    /// Sets how long a request is retried on other nodes. The default is ten seconds. An attempt that can be retried gets
     /// about a quarter of it, so raise it to read or update many thousands of members at once.
     #[must_use]
     pub const fn with_timeout(mut self, timeout: Duration) -> Self {
@@ -147,10 +147,15 @@ impl TypedObject {
 
     /// Applies an update and returns the resulting value as seen by the node. For a set or map, that includes
     /// only the updated members. If the response is lost, the update is retried on another node, unless it
-    /// contains an increment that could be counted twice.
+    /// contains an increment that could be counted twice, or the key is strong and so changes atomically.
     pub async fn update(&self, update: &Update) -> Result<Option<Document>, ClientError> {
-        let retry =
-            if has_increment(update) { RetryPolicy::IfRefused } else { RetryPolicy::Always };
+        let retry = match update {
+            Update::Tally(_) => RetryPolicy::Always,
+            _ if has_increment(update) || self.path.starts_with("/v1/kv/strong.") => {
+                RetryPolicy::IfRefused
+            }
+            _ => RetryPolicy::WithDeadline,
+        };
         self.send_update(update, retry).await
     }
 
@@ -181,7 +186,7 @@ impl TypedObject {
         let at = at.map_or("never".to_owned(), human::rfc3339);
         let path = Query::default().with("renew", Some(at)).append_to(&self.path);
         let call = Call::write(Method::POST, path, Bytes::new());
-        let error = match self.send(call, RetryPolicy::Always).await {
+        let error = match self.send(call, RetryPolicy::WithDeadline).await {
             Ok(response) if response.status().is_success() => return Ok(true),
             Ok(response) => problem(&response, Effect::Write),
             Err(error) => error,
@@ -291,7 +296,11 @@ impl CounterWriter {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now = WallTime::default().after(now);
         // After an error this writer's total is unknown, so start over with a new id.
-        let tally = match self.last.take().filter(|last| last.since.after(RETRY_WINDOW / 2) > now) {
+        let can_continue = |last: &Tally| {
+            last.since.after(RETRY_WINDOW / 2) > now
+                && (last.total + delta.into()).whole().is_some()
+        };
+        let tally = match self.last.take().filter(can_continue) {
             Some(last) => {
                 Tally { sequence: last.sequence + 1, total: last.total + delta.into(), ..last }
             }

@@ -1,4 +1,5 @@
 use std::net::SocketAddr;
+use std::time::Instant;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -70,6 +71,53 @@ async fn refused_retry_keeps_write_indeterminate() {
     let route = Route::new(&[broken, denying], Balancing::Pinned);
     let result = route.send(call, RetryPolicy::Always, Duration::from_mins(2)).await;
     assert_eq!(result.expect_err("no success").outcome(), Outcome::Indeterminate);
+}
+
+#[tokio::test]
+async fn retried_write_has_deadline_and_outwaits_broken_attempt() {
+    let ((broken, first), (healthy, _second)) =
+        (serve_once(b"").await, serve_once(OK_RESPONSE).await);
+    broken.clock.record(
+        &[("stator-time".parse().expect("a name"), 1_000_000.into())].into_iter().collect(),
+    );
+    let call = Call::write(Method::POST, "/v1/kv/b/k".to_owned(), Bytes::new())
+        .with_timeout(Duration::from_mins(1));
+    let (route, started_at) = (Route::new(&[broken, healthy], Balancing::Pinned), Instant::now());
+    route.send(call, RetryPolicy::WithDeadline, Duration::from_mins(2)).await.expect("a retry");
+    assert!(started_at.elapsed() > SERVER_TIMEOUT);
+
+    let request = first.await.expect("the server ends");
+    let deadline =
+        request.lines().find_map(|line| line.strip_prefix("stator-deadline: ")?.parse().ok());
+    assert!((1_030_000..2_000_000).contains(&deadline.unwrap_or(0_u64)), "{request}");
+}
+
+#[tokio::test]
+async fn write_without_retry_gets_whole_timeout() {
+    let silent = TcpListener::bind("127.0.0.1:0").await.expect("loopback has free ports");
+    let nodes =
+        [client(silent.local_addr().expect("it is bound")), serve_once(OK_RESPONSE).await.0];
+    let call = Call::write(Method::POST, "/v1/kv/b/k".to_owned(), Bytes::new());
+    let (timeout, started_at) = (Duration::from_secs(1), Instant::now());
+    let result =
+        Route::new(&nodes, Balancing::Pinned).send(call, RetryPolicy::IfRefused, timeout).await;
+    assert_eq!(result.expect_err("no response").outcome(), Outcome::Indeterminate);
+    assert!(started_at.elapsed() >= timeout);
+}
+
+#[tokio::test]
+async fn slow_upload_continues_only_if_node_is_alive() {
+    let call = Call::write(Method::PUT, "/v1/kv/b/k".to_owned(), vec![0; 8 << 20].into());
+    let (alive, probe) = serve_once(OK_RESPONSE).await;
+    let upload = async {
+        assert!(probe.await.expect("no panic").starts_with("GET /livez "));
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    };
+    assert_eq!(alive.wait_for(&call, &mut Timer::new(Duration::ZERO), upload).await, Some(()));
+
+    let (dead, _probe) = serve_once(b"").await;
+    let upload = tokio::time::sleep(Duration::from_mins(1));
+    assert_eq!(dead.wait_for(&call, &mut Timer::new(Duration::ZERO), upload).await, None);
 }
 
 #[test]
