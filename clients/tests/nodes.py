@@ -195,7 +195,10 @@ def has_port(pid, port):
 
 
 class MockNode(ThreadingHTTPServer):
-    """Calls `respond(handler)` for a status and a document, and records the requests. With None, it hangs up."""
+    """Calls `respond(handler)` for a status and a document, and records the requests. With None, it hangs up.
+
+    `respond` may change the handler's `response_headers`.
+    """
 
     request_queue_size = 256
 
@@ -215,16 +218,18 @@ class MockHandler(BaseHTTPRequestHandler):
     def respond(self):
         self.body = self.rfile.read(int(self.headers.get("content-length", 0)))
         self.server.requests.append(self.path.partition("?")[0])
+        self.response_headers = {"stator-request-id": "1"}
         if response := self.server.respond(self):
             body = json.dumps(response[1]).encode()
             self.send_response(response[0])
-            self.send_header("stator-request-id", "1")
+            for name, value in self.response_headers.items():
+                self.send_header(name, value)
             self.send_header("content-length", len(body))
             self.send_header("connection", "close")
             self.end_headers()
             self.wfile.write(body)
 
-    do_GET = do_PUT = do_POST = respond  # noqa: N815
+    do_GET = do_PUT = do_POST = do_DELETE = respond  # noqa: N815
 
     def log_message(self, *_):
         pass
