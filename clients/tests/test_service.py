@@ -318,7 +318,7 @@ def test_acknowledged_writes_survive_frozen_and_isolated_nodes(languages, tmp_pa
                 outcomes[job, language, item] = "unknown" if isinstance(error, stator.IndeterminateError) else "refused"
 
     def acknowledged():
-        return Counter(key[:2] for key, outcome in list(outcomes.items()) if outcome == "acknowledged")
+        return Counter(key[:2] for key, outcome in outcomes.copy().items() if outcome == "acknowledged")
 
     def await_progress():
         before = acknowledged()
