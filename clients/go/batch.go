@@ -247,11 +247,12 @@ func (r *route) executeChunk(ctx context.Context, attempts *attempts, target str
 		for i, op := range pending {
 			var err *Error
 			if !isAnswer {
-				if err = result.failure(attempts.node, isWrite); err.isInDoubt() {
-					attempts.noteDoubt(result)
-				}
+				err = result.failure(attempts.node, isWrite)
 			} else if op.result = document.Results[i]; !isResult(op.result.Status, isWrite) {
 				err = response{status: op.result.Status, body: op.result.Problem}.failure(attempts.node, isWrite)
+			}
+			if err.isInDoubt() {
+				attempts.noteDoubt()
 			}
 			// A later refusal says nothing about an attempt in doubt.
 			if err == nil || !op.err.isInDoubt() {

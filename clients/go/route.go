@@ -21,8 +21,8 @@ const (
 	minShare = 100 * time.Millisecond
 	// An attempt gets more time for its body.
 	minUploadBytesPerSecond = 16 << 10
-	// A write that a node forwarded before it was killed can be applied for 2 s more.
-	maxSettling = 2500 * time.Millisecond
+	// The longest wait for the deadline of an attempt in doubt.
+	maxSettling = 10 * time.Second
 )
 
 var membersRequest = request{method: http.MethodGet, target: "/v1/members"}
@@ -234,7 +234,7 @@ func (r *route) send(ctx context.Context, req request, timeout time.Duration) (r
 		}
 		if err.isInDoubt() {
 			doubt = err
-			attempts.noteDoubt(result)
+			attempts.noteDoubt()
 		}
 		// A later refusal says nothing about an attempt in doubt.
 		last = cmp.Or(doubt, err)
@@ -341,9 +341,9 @@ func earlier(a, b time.Time) time.Time {
 	return b
 }
 
-// noteDoubt is for a last attempt that is in doubt. Unless its node said so itself, it may still be on its way.
-func (a *attempts) noteDoubt(result response) {
-	if a.expiry.IsZero() || result.isFromNode() {
+// noteDoubt is for a last attempt that is in doubt. It may still be in a proxy, or on its way to a replica.
+func (a *attempts) noteDoubt() {
+	if a.expiry.IsZero() {
 		return
 	}
 	if end := earlier(a.expiry, a.route.now().Add(maxSettling)); end.After(a.settledAt) {

@@ -45,6 +45,11 @@ def bad_gateway(request):
     return 502, {}
 
 
+def lose_replica(request):
+    problem = {"outcome": "indeterminate"}
+    return (200, {"results": [{"status": 504, "problem": problem}]}) if "/batch" in request.path else (504, problem)
+
+
 def truncate(_):
     return 200, {"results": []}
 
@@ -65,7 +70,7 @@ def first_attempt_delayed(language, node, fail):
         forward(requests[0], node)
 
 
-@pytest.mark.parametrize("fail", [stay_silent, hang_up, bad_gateway])
+@pytest.mark.parametrize("fail", [stay_silent, hang_up, bad_gateway, lose_replica])
 def test_a_delayed_insertion_does_not_undo_a_removal(language, node, db, name, fail):
     db.set(name, "cart").add("milk")
     with first_attempt_delayed(language, node, fail) as client:
@@ -74,7 +79,7 @@ def test_a_delayed_insertion_does_not_undo_a_removal(language, node, db, name, f
     assert db.set(name, "cart").get() == {"milk"}
 
 
-@pytest.mark.parametrize("fail", [hang_up, truncate])
+@pytest.mark.parametrize("fail", [hang_up, truncate, lose_replica])
 def test_a_delayed_batch_does_not_undo_a_put(language, node, db, name, fail):
     db.bucket(name).configure(conflicts="lww")
     with first_attempt_delayed(language, node, fail) as client:

@@ -88,7 +88,7 @@ async function executeChunk(route: Route, query: Query, pending: Map<string, Ope
     for (const [index, [key, operation]] of [...pending].entries()) {
       const { node } = attempts;
       const result = Array.isArray(items) ? resultOf(node, items[index] as Item, isWrite) : failure(node, items, isWrite);
-      if (result instanceof IndeterminateError && !Array.isArray(items)) attempts.noteDoubt(items);
+      if (result instanceof IndeterminateError) attempts.noteDoubt();
       // A later refusal says nothing about an attempt in doubt.
       if (!(result instanceof StatorError && results.get(key) instanceof IndeterminateError)) results.set(key, result);
       const isUnsafe = result instanceof IndeterminateError && !isRepeatable(operation);

@@ -25,8 +25,8 @@ const MAX_PROBE_TIMEOUT_MS = 500;
 const MAX_QUERY = 64_000;
 /** 16 KiB a second. An attempt gets more time for its body. */
 const MIN_UPLOAD_BYTES_PER_MS = 16.384;
-/** A write that a node forwarded before it was killed can be applied for 2 s more. */
-const MAX_SETTLING_MS = 2500;
+/** The longest wait for the deadline of an attempt in doubt. */
+const MAX_SETTLING_MS = 10_000;
 const MEMBERS: Request = { method: "GET", target: "/v1/members" };
 
 export type Query = Record<string, string | number | boolean | undefined>;
@@ -221,7 +221,7 @@ export class Route {
       if (error instanceof ConditionFailedError) throw error;
       if (error instanceof IndeterminateError) {
         doubt = error;
-        attempts.noteDoubt(result);
+        attempts.noteDoubt();
       } else if (!(error instanceof UnavailableError)) {
         throw doubt ?? error;
       }
@@ -286,9 +286,9 @@ export class Attempts {
     else this.#route.nodes.succeeded(this.node);
   }
 
-  /** The last attempt is in doubt. Unless its node said so itself, it may still be on its way. */
-  noteDoubt(result: Response | NoResponse): void {
-    if (this.#expiry !== undefined && (result instanceof NoResponse || !("stator-request-id" in result.headers))) {
+  /** The last attempt is in doubt. It may still be in a proxy, or on its way to a replica. */
+  noteDoubt(): void {
+    if (this.#expiry !== undefined) {
       this.#settledAt = Math.max(this.#settledAt, Math.min(this.#expiry, performance.now() + MAX_SETTLING_MS));
     }
   }

@@ -61,7 +61,9 @@ def _execute_chunk(
         body, repeatable = json.dumps([*pending.values()]).encode(), any(map(_is_repeatable, pending.values()))
         request = Request("POST", path, headers, body, repeatable, harmless_if_late=not is_write)
         response = yield from attempts.send(request)
-        found = _results(attempts, request, response, len(pending), is_write=is_write)
+        found = _results(attempts.node, request, response, len(pending), is_write=is_write)
+        if any(isinstance(result, IndeterminateError) for result in found):
+            attempts.note_doubt()
         for (key, operation), result in zip([*pending.items()], found, strict=True):
             # A later refusal says nothing about an attempt in doubt.
             if not (isinstance(result, StatorError) and isinstance(results.get(key), IndeterminateError)):
@@ -83,10 +85,8 @@ def _is_repeatable(operation: Operation) -> bool:
 
 
 def _results(
-    attempts: Attempts, request: Request, response: Response | NoResponse, count: int, *, is_write: bool
+    node: str, request: Request, response: Response | NoResponse, count: int, *, is_write: bool
 ) -> list[Result]:
-    node = attempts.node
-
     def result_of(item: Mapping[str, Any]) -> Result:
         if item["status"] // 100 == 2 or (item["status"] in (300, 404) and not is_write):
             return item
@@ -99,6 +99,4 @@ def _results(
         except (ValueError, KeyError, TypeError):
             pass
         response = NoResponse("the response has ended early")
-    if isinstance(error := failure(node, response, is_write=is_write), IndeterminateError):
-        attempts.note_doubt(response)
-    return [error] * count
+    return [failure(node, response, is_write=is_write)] * count

@@ -30,8 +30,8 @@ MAX_PROBE_TIMEOUT = 0.5
 MAX_QUERY = 64_000
 MIN_UPLOAD_RATE = 16 << 10
 """Bytes a second. An attempt gets more time for its body, which may share a slow link with others."""
-MAX_SETTLING = 2.5
-"""A write that a node forwarded before it was killed can be applied for 2 s more."""
+MAX_SETTLING = 10.0
+"""The longest wait for the deadline of an attempt in doubt."""
 MAX_DEADLINE_MS = 2**53
 """For an infinite timeout."""
 
@@ -236,7 +236,7 @@ class Route:
                 raise error
             if isinstance(error, IndeterminateError):
                 doubt = error
-                attempts.note_doubt(result)
+                attempts.note_doubt()
             elif not isinstance(error, UnavailableError):
                 raise doubt or error
             attempts.report(has_failed=True)
@@ -308,9 +308,9 @@ class Attempts:
         else:
             self._route.nodes.succeeded(self.node)
 
-    def note_doubt(self, result: Response | NoResponse) -> None:
-        """The last attempt is in doubt. Unless its node said so itself, it may still be on its way."""
-        if self._expiry is not None and (isinstance(result, NoResponse) or "stator-request-id" not in result.headers):
+    def note_doubt(self) -> None:
+        """The last attempt is in doubt. It may still be in a proxy, or on its way to a replica."""
+        if self._expiry is not None:
             self._settled_at = max(self._settled_at, min(self._expiry, time.monotonic() + MAX_SETTLING))
 
     def settle(self) -> Steps[None]:
