@@ -209,11 +209,15 @@ impl Editor<'_, '_> {
             let dot = (self.minter.next_dot)();
             self.add(dot, self.since, None, Cell::Expiry(self.change.expires_at));
         }
+        let is_tally = matches!(cell, Cell::Count(step) if step.writer == Writer::Client);
         let cell = match (cell, current) {
             (Cell::Count(new), current) => {
                 let current = current.or(base_amount.map(Document::Counter));
                 let amount = if new.writer == Writer::Node { new.total } else { Amount::default() };
-                Update::Add { amount, is_whole: self.change.integer_only }.apply(current)?;
+                match (Update::Add { amount, is_whole: self.change.integer_only }).apply(current) {
+                    Err(TypeError::Overflow) if is_tally => {}
+                    result => drop(result?),
+                }
                 let is_continued = |entry: &Entry| match entry.cell {
                     Cell::Count(old) if new.writer == Writer::Node => {
                         old.writer == Writer::Node
@@ -255,6 +259,13 @@ impl Editor<'_, '_> {
             }
         };
         self.add(dot, since, slot.clone(), cell);
+        // Only the new row shows how much a tally adds.
+        if is_tally
+            && let Some(Document::Counter(sum)) = self.row().value_at(slot.as_ref(), base_amount)
+            && !sum.is_in_range()
+        {
+            return Err(TypeError::Overflow);
+        }
         Ok(())
     }
 
