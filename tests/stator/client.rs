@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use stator_client::{Change, Fetched, NewObject, ObjectName, Outcome, RingClient, RingOptions};
+use stator_client::types::{Amount, Update};
+use stator_client::{
+    Change, Context, Fetched, NewObject, ObjectName, Outcome, RingClient, RingOptions,
+};
 
 use crate::harness::{Cluster, Node, Request, wait_until};
 use crate::native::{long_timeout, runtime};
@@ -135,6 +138,45 @@ async fn batches_keep_values_and_report_each_result() {
             }
             other => panic!("{other:?}"),
         }
+    }
+}
+
+#[tokio::test]
+async fn malformed_operation_fails_alone_in_batch() {
+    let (_dir, node) = Node::standalone(&[]);
+    let name = |key| ObjectName { bucket: b"b", key };
+    let put = |meta| Change::Put(NewObject { meta, ..NewObject::default() });
+    let context = Context("?".to_owned());
+    let writes = [
+        (name(b""), put(Vec::new()), None),
+        (name(b"context"), put(Vec::new()), Some(&context)),
+        (name(b"meta"), put(vec![(String::new(), String::new())]), None),
+        (name(b"valid"), put(Vec::new()), None),
+    ];
+    let results = RingClient::new(options(&node)).write_many(&writes, &long_timeout()).await;
+    assert!(matches!(results[..], [Err(_), Err(_), Err(_), Ok(_)]), "{results:?}");
+}
+
+#[tokio::test]
+async fn counter_errors_tell_whether_increment_was_applied() {
+    let (_dir, node) = Node::standalone(&[]);
+    let counter = RingClient::new(options(&node)).counter("b", "k");
+    let mut writer = counter.writer();
+    assert_eq!(writer.add(i64::MAX).await.expect("it fits"), i64::MAX);
+    assert_eq!(writer.add(1).await.expect_err("an overflow").outcome(), Outcome::Refused);
+    assert_eq!(writer.add(-5).await.expect("it fits"), i64::MAX - 5);
+
+    let half = Update::add(Amount::parse(b"0.5").expect("a number"));
+    counter.0.update(&half).await.expect("it fits");
+    assert_eq!(counter.add(1).await.expect_err("a fraction").outcome(), Outcome::Indeterminate);
+}
+
+#[tokio::test]
+async fn writer_counts_after_ids_are_used_up() {
+    let (_dir, node) = Node::standalone(&[]);
+    let counter = RingClient::new(options(&node)).counter("b", "k");
+    for total in 1..=1_002 {
+        assert_eq!(counter.writer().add(1).await.expect("it is counted"), total);
     }
 }
 

@@ -94,6 +94,7 @@ impl RingClient {
                 Change::Delete => json!({ "op": "delete" }),
             };
             if let Some(context) = context {
+                convert::decode_context(context)?;
                 operation["context"] = context.0.as_str().into();
             }
             if let Some(regions) = region_confirms.filter(|_| !name.bucket.starts_with(b"strong."))
@@ -116,8 +117,10 @@ impl RingClient {
     ) -> Vec<Result<T, ClientError>> {
         let mut results: Vec<_> = (0..count).map(|_| Err(ClientError::NotSent)).collect();
         let (mut chunk, mut bytes) = (Vec::new(), 0);
+        // A node would refuse the whole batch for one malformed operation.
+        let check_name = |operation: (_, _)| convert::key(operation.0).map(|_| operation);
         for index in 0..count {
-            let (name, mut json) = match encode_operation(index) {
+            let (name, mut json) = match encode_operation(index).and_then(check_name) {
                 Ok(operation) => operation,
                 Err(error) => {
                     results[index] = Err(error);
@@ -207,8 +210,8 @@ fn repeatable<'a, T>(
 }
 
 fn put_operation(object: &NewObject) -> Result<Value, ClientError> {
-    // A node would refuse the whole batch for one invalid header.
     put_headers(object)?;
+    convert::content(object)?;
     let meta: BTreeMap<_, _> = object.meta.iter().map(|(name, value)| (name, value)).collect();
     if meta.len() < object.meta.len() {
         let detail = "a metadata name occurs twice: join its values".to_owned();

@@ -113,6 +113,7 @@ impl ClientError {
                 problem.outcome == Outcome::Refused
                     && matches!(problem.status, 429 | 503 | 504)
                     && !problem.needs_merge()
+                    && !problem.is_full()
             }
             Self::Tls { .. }
             | Self::KeyRefused { .. }

@@ -25,6 +25,7 @@ use stator_wire::secret::{ClientKey, Keyring, Secret};
 use stator_wire::transport::Transport;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
 
 use crate::ring::{RingClient, RingOptions};
 
@@ -260,4 +261,32 @@ async fn handshake(stream: &mut TcpStream, raw: &mut BytesMut, node: NodeId) -> 
     let reply = responder.reply(&welcome).ok()?;
     stream.write_all(&reply.message).await.ok()?;
     Some(reply.outcome.ok()?.0)
+}
+
+/// Starts an HTTP node that responds to object requests with `bodies`, each after `delay`. Its task returns the request lines.
+pub(crate) async fn serve_http(
+    bodies: Vec<String>,
+    delay: Duration,
+) -> (RingClient, JoinHandle<Vec<String>>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has free ports");
+    let address = listener.local_addr().expect("it is bound").to_string();
+    let server = tokio::spawn(async move {
+        let mut requests = Vec::new();
+        while let Some(body) = bodies.get(requests.len()) {
+            let ((mut socket, _), mut request) =
+                (listener.accept().await.expect("a client"), Vec::with_capacity(4096));
+            let _ = socket.read_buf(&mut request).await;
+            let request = String::from_utf8_lossy(&request).into_owned();
+            let Some(line) = request.lines().next().filter(|line| line.contains("/v1/kv/")) else {
+                continue;
+            };
+            requests.push(line.to_owned());
+            tokio::time::sleep(delay).await;
+            let response =
+                format!("HTTP/1.1 200 OK\r\nStator-Ring: 1\r\nConnection: close\r\n\r\n{body}");
+            socket.write_all(response.as_bytes()).await.expect("the client reads");
+        }
+        requests
+    });
+    (RingClient::pinned(RingOptions::new(address.parse().expect("an endpoint"))), server)
 }

@@ -4,6 +4,7 @@
 //! needs no long-lived request.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -14,6 +15,7 @@ use crate::lines::{Lines, MAX_OBJECT_LINE_BYTES, key_bytes, trailing_problem};
 use crate::object::ObjectName;
 use crate::outcome::Effect;
 use crate::path::{Query, listing_path};
+use crate::route::{Route, is_node_failure};
 use crate::stored_object::{ObjectFields, StoredObject};
 use crate::transport::{Call, Client};
 use http::Method;
@@ -82,6 +84,8 @@ pub struct PrefixDeletion {
 #[derive(Debug)]
 pub struct KeyStream {
     client: Client,
+    /// If set, it chooses the node for each request.
+    route: Option<Arc<Route>>,
     bucket: Bytes,
     query: KeysQuery,
     /// If set, the listing is in key order.
@@ -119,6 +123,7 @@ impl Client {
     pub fn keys(&self, bucket: &[u8], query: KeysQuery) -> KeyStream {
         KeyStream {
             client: self.clone(),
+            route: None,
             bucket: Bytes::copy_from_slice(bucket),
             query,
             prefix: None,
@@ -176,7 +181,7 @@ impl Client {
             MAX_KEY_LINE_BYTES,
         )
         .await?;
-        while lines.receive().await? {
+        while lines.receive_while_alive().await? {
             while let Some(line) = lines.take() {
                 match self.line(&line, Effect::Write)? {
                     Line::Progress { deleted, spared, done: true } => {
@@ -221,7 +226,7 @@ impl ObjectStream {
         let name = ObjectName { bucket: &self.0.bucket, key: &entry.key };
         let object = match object {
             Some(object) => object,
-            None => self.0.client.get_stored(name).await?,
+            None => self.0.execute(|node| async move { node.get_stored(name).await }).await?,
         };
         self.0.advance();
         Ok(Some((entry, object)))
@@ -229,6 +234,10 @@ impl ObjectStream {
 }
 
 impl KeyStream {
+    pub(crate) fn with_route(self, route: &Arc<Route>) -> Self {
+        Self { route: Some(Arc::clone(route)), ..self }
+    }
+
     /// Lists only the keys with this prefix, in key order. An empty prefix lists all keys in that order.
     #[must_use]
     pub fn with_prefix(self, prefix: impl Into<Bytes>) -> Self {
@@ -289,13 +298,16 @@ impl KeyStream {
                 self.open().await?;
                 continue;
             };
-            let is_full = page.received >= page.limit;
+            let (is_full, node) = (page.received >= page.limit, page.lines.client.clone());
             let result = self.read().await;
             if matches!(result, Ok(true)) {
                 continue;
             }
             self.page = None;
             if let Err(error) = result {
+                if let Some(route) = self.route.as_ref().filter(|_| is_node_failure(&error)) {
+                    route.demote(&node);
+                }
                 // Defer the error until the keys already received have been returned.
                 self.pending_error = Some(error);
                 continue;
@@ -321,15 +333,26 @@ impl KeyStream {
             .append_to(&listing_path(&self.bucket));
         let max_line_bytes =
             if self.with_values { MAX_OBJECT_LINE_BYTES } else { MAX_KEY_LINE_BYTES };
-        let lines = Lines::open(self.client.clone(), Call::get(path), max_line_bytes).await?;
+        let lines =
+            self.execute(|node| Lines::open(node, Call::get(path.clone()), max_line_bytes)).await?;
         self.page = Some(Page { lines, limit: page_size, received: 0 });
         Ok(())
+    }
+
+    async fn execute<T, F>(&self, request: impl Fn(Client) -> F) -> Result<T, ClientError>
+    where
+        F: Future<Output = Result<T, ClientError>>,
+    {
+        match &self.route {
+            Some(route) => route.execute(request).await,
+            None => request(self.client.clone()).await,
+        }
     }
 
     /// Reads one chunk of the page. Returns `false` at its end.
     async fn read(&mut self) -> Result<bool, ClientError> {
         let Some(page) = &mut self.page else { return Ok(false) };
-        let has_more = page.lines.receive().await?;
+        let has_more = page.lines.receive_while_alive().await?;
         while let Some(line) = page.lines.take() {
             self.ready.push_back(self.client.parse_list_item(&line)?);
             page.received += 1;

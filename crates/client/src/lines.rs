@@ -3,6 +3,8 @@
 //! A proxy may turn a broken connection into a clean end of stream, so every request asks for an end mark.
 //! Older nodes don't send one.
 
+use std::time::Duration;
+
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use http_body_util::BodyExt;
@@ -12,10 +14,13 @@ use percent_encoding::percent_decode_str;
 use crate::error::ClientError;
 use crate::outcome::Effect;
 use crate::problem::Problem;
+use crate::timer;
 use crate::transport::{Call, Client};
 
 const END_MARK: HeaderName = HeaderName::from_static("stator-end-mark");
 const END_LINE: &[u8] = b"{\"end\":true}\n";
+/// The silence after which the node is probed.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct Lines {
@@ -71,6 +76,17 @@ impl Lines {
         }
         self.scanned_len = self.unread.len();
         None
+    }
+
+    /// Like [`Self::receive`], but fails if the node is frozen. Silence alone doesn't show that.
+    pub(crate) async fn receive_while_alive(&mut self) -> Result<bool, ClientError> {
+        loop {
+            match timer::timeout(PROBE_INTERVAL, self.receive()).await {
+                Ok(result) => return result,
+                Err(_) if self.client.is_alive().await => {}
+                Err(_) => return Err(self.client.timeout_error(PROBE_INTERVAL, self.effect)),
+            }
+        }
     }
 
     /// Waits for more data, and returns `false` at the end of the stream. Call this only after taking all

@@ -478,7 +478,7 @@ pub(crate) fn header_value(label: &str, text: &str) -> Result<HeaderValue, Clien
 }
 
 fn header_text(headers: &HeaderMap, name: &HeaderName) -> Option<String> {
-    Some(headers.get(name)?.to_str().ok()?.to_owned())
+    Some(String::from_utf8_lossy(headers.get(name)?.as_bytes()).into_owned())
 }
 
 pub(crate) fn parse_context(headers: &HeaderMap) -> Option<Context> {

@@ -57,7 +57,7 @@ impl Problem {
         let outcome = match document.outcome.as_deref() {
             Some("refused") => Outcome::Refused,
             Some("indeterminate") => Outcome::Indeterminate,
-            _ => outcome_for_status(status, effect),
+            _ => outcome_for_status(status, headers, effect),
         };
         let reason = status.canonical_reason().unwrap_or("unknown status");
         Self {
@@ -74,6 +74,11 @@ impl Problem {
     /// merged.
     pub(crate) fn needs_merge(&self) -> bool {
         self.slug == "too-many-siblings"
+    }
+
+    /// Whether a counter has no room for another id, or a nested collection for another member.
+    pub(crate) fn is_full(&self) -> bool {
+        self.slug == "too-many-entries"
     }
 
     /// Suggests a next step, unless the problem's detail already includes one.
@@ -118,10 +123,13 @@ impl Problem {
 }
 
 /// Infers the outcome from the status. The API guarantees that nothing was written after a 4xx, 501 or 503.
-/// Any other failed write is indeterminate.
-fn outcome_for_status(status: StatusCode, effect: Effect) -> Outcome {
+/// But a proxy may also respond with 503 after it has forwarded the request.
+fn outcome_for_status(status: StatusCode, headers: &HeaderMap, effect: Effect) -> Outcome {
+    // A node that rejects a connection sends no id.
+    let is_from_node = headers.contains_key("stator-request-id") || retry_after(headers).is_some();
     let is_refused = status.is_client_error()
-        || matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::NOT_IMPLEMENTED);
+        || status == StatusCode::NOT_IMPLEMENTED
+        || status == StatusCode::SERVICE_UNAVAILABLE && is_from_node;
     if is_refused || effect == Effect::Read { Outcome::Refused } else { Outcome::Indeterminate }
 }
 

@@ -131,7 +131,7 @@ impl RingClient {
 
     /// Like [`Client::keys`], through the node whose turn it is.
     pub fn keys(&self, bucket: &[u8], query: KeysQuery) -> KeyStream {
-        self.route.next_node().keys(bucket, query)
+        self.http().keys(bucket, query).with_route(&self.route)
     }
 
     /// Reads an object: one value, several, or none.

@@ -24,7 +24,7 @@ use crate::human::clamp_duration;
 use crate::outcome::{Effect, Outcome};
 use crate::retry::{RetryBudget, backoff, jitter, random};
 use crate::timer::{self, Timer};
-use crate::transport::{Call, Client, problem, upload_time};
+use crate::transport::{Call, Client, PROBE_TIMEOUT, problem, upload_time};
 
 /// How long a request is retried by default.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -34,8 +34,8 @@ const DISCOVERY_INTERVAL: Duration = Duration::from_secs(30);
 const DISCOVERY_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The maximum number of nodes that [`Attempts::fail_over`] lets a request reach.
 const MAX_NODES_REACHED: u32 = 3;
-/// How long a write may still be minted after the node that has forwarded it is dead.
-const MAX_FORWARD_DELAY: Duration = Duration::from_millis(2_500);
+/// The longest wait for the deadline of an attempt in doubt, which a proxy or a node may still deliver.
+const MAX_SETTLING: Duration = DEFAULT_TIMEOUT;
 
 /// When a request may be sent again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,6 +109,7 @@ impl Route {
             tried: Vec::new(),
             retries: 0,
             nodes_reached: 0,
+            is_in_flight: true,
         }
     }
 
@@ -119,7 +120,10 @@ impl Route {
         retry: RetryPolicy,
         timeout: Duration,
     ) -> Result<Response<Bytes>, ClientError> {
-        let (mut attempts, mut indeterminate) = (self.attempts(timeout), None);
+        // An upload to a frozen node must leave time for another one.
+        let upload = upload_time(call.body.len()) + call.shared_upload_time().min(PROBE_TIMEOUT);
+        let (mut attempts, mut indeterminate) =
+            (self.attempts(timeout.saturating_add(upload)), None);
         // Until then, an abandoned attempt may still start.
         let mut in_flight_until = None;
         loop {
@@ -154,13 +158,8 @@ impl Route {
                 return result;
             };
             let is_indeterminate = error.outcome() == Outcome::Indeterminate;
-            let is_from_node =
-                matches!(&error, ClientError::Problem(problem) if !problem.slug.is_empty());
-            if is_indeterminate && !is_from_node && retry == RetryPolicy::WithDeadline {
-                let mut until = started_at + lifetime;
-                if !matches!(error, ClientError::TimedOut { .. }) {
-                    until = until.min(Instant::now() + MAX_FORWARD_DELAY);
-                }
+            if is_indeterminate && retry == RetryPolicy::WithDeadline {
+                let until = (started_at + lifetime).min(Instant::now() + MAX_SETTLING);
                 in_flight_until = in_flight_until.max(Some(until));
             }
             let may_retry = if is_indeterminate {
@@ -284,18 +283,32 @@ pub(crate) struct Attempts<'a> {
     /// The number of backoffs so far.
     retries: u32,
     nodes_reached: u32,
+    is_in_flight: bool,
+}
+
+impl Drop for Attempts<'_> {
+    /// A caller with a shorter timeout cancels each request to a frozen node before it fails.
+    fn drop(&mut self) {
+        if self.is_in_flight {
+            self.route.nodes.lock().require_probe(self.node.endpoint(), Instant::now());
+        }
+    }
 }
 
 impl Attempts<'_> {
     /// Records how the current attempt has ended.
     pub(crate) fn record(&mut self, error: Option<&ClientError>) {
+        self.is_in_flight = false;
         match error {
             None => {
                 self.route.nodes.lock().record_success(self.node.endpoint());
                 self.route.budget.record_success();
             }
             Some(error) if is_node_failure(error) => {
-                self.route.demote(&self.node);
+                // A rate limit says nothing about the node's health.
+                if !matches!(error, ClientError::Problem(problem) if problem.status == 429) {
+                    self.route.demote(&self.node);
+                }
                 self.tried.push(self.node.endpoint().clone());
             }
             Some(_) => {}
@@ -307,7 +320,7 @@ impl Attempts<'_> {
     pub(crate) async fn fail_over(&mut self, error: &ClientError) -> bool {
         let Some(next) = self.untried_node() else { return false };
         if matches!(error, ClientError::Unreachable { .. } | ClientError::Tls { .. }) {
-            self.node = next;
+            (self.node, self.is_in_flight) = (next, true);
             return true;
         }
         self.nodes_reached += 1;
@@ -334,7 +347,8 @@ impl Attempts<'_> {
             self.tried.clear();
             self.route.current().0
         });
-        now < self.deadline
+        self.is_in_flight = now < self.deadline;
+        self.is_in_flight
     }
 
     fn untried_node(&self) -> Option<Client> {

@@ -270,7 +270,10 @@ impl StrongBucket {
             headers,
             ..Call::write(method, query.append_to(&direct_path(&self.name, key)), body)
         };
-        self.client.route().send(call, RetryPolicy::Always, self.timeout).await
+        // An ordinary bucket ignores the id of a put.
+        let is_strong = self.name.starts_with(b"strong.");
+        let retry = if is_strong { RetryPolicy::Always } else { RetryPolicy::WithDeadline };
+        self.client.route().send(call, retry, self.timeout).await
     }
 }
 

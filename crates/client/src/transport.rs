@@ -50,6 +50,10 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of unanswered probes after which the connection is dropped.
 const KEEPALIVE_RETRIES: u32 = 3;
+/// Ends an upload that makes no progress. Otherwise a cancelled one keeps its connection while the node is frozen.
+#[cfg(target_os = "linux")]
+const STALLED_UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The server's default time limit for requests.
 pub(crate) const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -141,6 +145,8 @@ impl Client {
         connector.set_keepalive(Some(KEEPALIVE_IDLE));
         connector.set_keepalive_interval(Some(KEEPALIVE_INTERVAL));
         connector.set_keepalive_retries(Some(KEEPALIVE_RETRIES));
+        #[cfg(target_os = "linux")]
+        connector.set_tcp_user_timeout(Some(STALLED_UPLOAD_TIMEOUT));
         connector.enforce_http(false);
         let tls = endpoint.tls().cloned().unwrap_or_else(Tls::without_roots);
         let mut builder = HttpsConnectorBuilder::new()
@@ -336,16 +342,20 @@ impl Client {
         if result.is_some() || extra_time.is_zero() {
             return result;
         }
-        let probe = self.http.request(self.request(Call::get("/livez".to_owned())).ok()?);
-        let probe = Box::pin(timer::timeout(SERVER_TIMEOUT + GRACE_PERIOD, probe));
         let rest = async {
-            match select(response, probe).await {
+            match select(response, Box::pin(self.is_alive())).await {
                 Either::Left((output, _)) => Some(output),
-                Either::Right((Ok(Ok(_)), response)) => Some(response.await),
+                Either::Right((true, response)) => Some(response.await),
                 Either::Right(_) => None,
             }
         };
         timer::timeout(extra_time, rest).await.ok()?
+    }
+
+    /// Whether the node responds on another connection.
+    pub(crate) async fn is_alive(&self) -> bool {
+        let Ok(probe) = self.request(Call::get("/livez".to_owned())) else { return false };
+        matches!(timer::timeout(PROBE_TIMEOUT, self.http.request(probe)).await, Ok(Ok(_)))
     }
 
     /// Sends a request and buffers the response, whatever its status.

@@ -8,7 +8,7 @@ mod finite;
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -153,7 +153,10 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
         value: &T,
         context: Option<&Context>,
     ) -> Result<Written, TypedError> {
-        self.write(key.as_ref(), value, context, &self.options).await
+        Ok(self
+            .client
+            .put(self.object(key.as_ref()), encode(value)?, context, &self.options)
+            .await?)
     }
 
     /// Deletes the versions covered by `context`. Without a context, the coordinator reads the object and
@@ -229,7 +232,7 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
         let deadline = Instant::now() + clamp_duration(self.options.server_timeout());
         let mut retries = 0;
         loop {
-            match self.update_once(key, &mut change, deadline).await {
+            match self.update_once(key, &mut change).await {
                 Err(TypedError::Client(error)) if can_retry(&error) && retries < MAX_RETRIES => {
                     let (budget, backoff) = (&self.client.route().budget, jitter(backoff(retries)));
                     let delay = budget.reserve(Instant::now(), backoff, deadline).ok_or(error)?;
@@ -245,7 +248,6 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
         &self,
         key: &[u8],
         change: &mut impl FnMut(&mut T),
-        deadline: Instant,
     ) -> Result<(T, Written), TypedError>
     where
         T: Merge + Default,
@@ -253,10 +255,7 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
         let (values, context, _) = self.read(key).await?;
         let mut value = merge_all(values).unwrap_or_default();
         change(&mut value);
-        let remaining =
-            deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
-        let options = RequestOptions { timeout: Some(remaining), ..self.options.clone() };
-        let written = self.write(key, &value, context.as_ref(), &options).await?;
+        let written = self.put(key, &value, context.as_ref()).await?;
         Ok((value, written))
     }
 
@@ -288,17 +287,6 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
             key: object_path(&self.name, key).replacen("/v1/kv/", "", 1),
             cause: error.to_string(),
         })
-    }
-
-    async fn write(
-        &self,
-        key: &[u8],
-        value: &T,
-        context: Option<&Context>,
-        options: &RequestOptions,
-    ) -> Result<Written, TypedError> {
-        let object = encode(value)?;
-        Ok(self.client.put(self.object(key), object, context, options).await?)
     }
 }
 

@@ -244,18 +244,22 @@ impl TypedObject {
         json::read(body).map_err(|error| self.node().protocol_error(&error.to_string(), effect))
     }
 
-    fn wrong_type(&self, actual: &Document, expected: Kind) -> ClientError {
+    fn wrong_type(&self, actual: &Document, expected: Kind, effect: Effect) -> ClientError {
         let error = TypeError::WrongType { found: Some(actual.kind()), asked: expected };
-        self.node().protocol_error(&error.to_string(), Effect::Read)
+        self.node().protocol_error(&error.to_string(), effect)
     }
 
-    fn counter_value(&self, document: Option<Document>) -> Result<i64, ClientError> {
+    fn counter_value(
+        &self,
+        document: Option<Document>,
+        effect: Effect,
+    ) -> Result<i64, ClientError> {
         match document {
             None => Ok(0),
             Some(Document::Counter(amount)) => amount.whole().ok_or_else(|| {
-                self.node().protocol_error("the counter is not a 64-bit integer", Effect::Read)
+                self.node().protocol_error("the counter is not a 64-bit integer", effect)
             }),
-            Some(other) => Err(self.wrong_type(&other, Kind::Counter)),
+            Some(other) => Err(self.wrong_type(&other, Kind::Counter, effect)),
         }
     }
 }
@@ -274,12 +278,12 @@ fn has_increment(update: &Update) -> bool {
 impl Counter {
     /// Reads the total, or 0 if the counter doesn't exist.
     pub async fn get(&self) -> Result<i64, ClientError> {
-        self.0.counter_value(self.0.get().await?)
+        self.0.counter_value(self.0.get().await?, Effect::Read)
     }
 
     /// Adds `delta` at most once, and returns the node's view of the total.
     pub async fn add(&self, delta: i64) -> Result<i64, ClientError> {
-        self.0.counter_value(self.0.update(&Update::add(delta.into())).await?)
+        self.0.counter_value(self.0.update(&Update::add(delta.into())).await?, Effect::Write)
     }
 
     /// Creates an exactly-once writer. In strong buckets, use [`crate::StrongBucket::add`] instead, which
@@ -291,7 +295,7 @@ impl Counter {
 
 impl CounterWriter {
     /// Adds `delta` and returns the node's view of the total. If a node fails, retries on others for ten
-    /// seconds.
+    /// seconds. While the counter has no room for another id, this is [`Counter::add`].
     pub async fn add(&mut self, delta: i64) -> Result<i64, ClientError> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now = WallTime::default().after(now);
@@ -306,9 +310,14 @@ impl CounterWriter {
             }
             None => Tally { writer: new_id(), sequence: 1, total: delta.into(), since: now },
         };
-        let total = self.object.update(&Update::Tally(tally)).await?;
-        self.last = Some(Tally { since: now, ..tally });
-        self.object.counter_value(total)
+        let total = match self.object.update(&Update::Tally(tally)).await {
+            // Each cancelled or failed increment has used up an id.
+            Err(ClientError::Problem(problem)) if problem.is_full() => {
+                self.object.update(&Update::add(delta.into())).await?
+            }
+            result => result.inspect(|_| self.last = Some(Tally { since: now, ..tally }))?,
+        };
+        self.object.counter_value(total, Effect::Write)
     }
 }
 
@@ -322,7 +331,7 @@ impl Set {
         match self.0.get().await? {
             None => Ok(BTreeSet::new()),
             Some(Document::Set(members)) => Ok(members),
-            Some(other) => Err(self.0.wrong_type(&other, Kind::Set)),
+            Some(other) => Err(self.0.wrong_type(&other, Kind::Set, Effect::Read)),
         }
     }
 
@@ -428,7 +437,7 @@ impl Map {
         match self.0.get().await? {
             None => Ok(BTreeMap::new()),
             Some(Document::Map(fields)) => Ok(fields),
-            Some(other) => Err(self.0.wrong_type(&other, Kind::Map)),
+            Some(other) => Err(self.0.wrong_type(&other, Kind::Map, Effect::Read)),
         }
     }
 

@@ -43,8 +43,8 @@ async fn serve(respond: fn(&[String]) -> String) -> (Endpoint, Log) {
 }
 
 fn results(statuses: impl IntoIterator<Item = u16>) -> String {
-    let results: Vec<Value> =
-        statuses.into_iter().map(|status| json!({ "status": status })).collect();
+    let item = |status| json!({ "status": status, "problem": { "outcome": (status == 503).then_some("refused") } });
+    let results: Vec<Value> = statuses.into_iter().map(item).collect();
     json!({ "results": results }).to_string()
 }
 
@@ -87,9 +87,13 @@ async fn truncated_response_is_indeterminate_and_ends_batch() {
 #[tokio::test]
 async fn batch_is_split_by_count_and_size() {
     let (node, log) = serve(acknowledge).await;
-    let large = "k".repeat(MAX_BYTES);
-    let keys = [&["key"; MAX_OPERATIONS + 1][..], &[&large, "key"]].concat();
-    let outcomes = delete(&RingClient::new(RingOptions::new(node)), &keys).await;
-    assert!(outcomes.iter().all(Option::is_none));
+    let mut writes =
+        vec![(ObjectName { bucket: b"b", key: b"key" }, Change::Delete, None); MAX_OPERATIONS + 3];
+    writes[MAX_OPERATIONS + 1].1 =
+        Change::Put(NewObject { value: vec![0; MAX_BYTES].into(), ..NewObject::default() });
+    let results = RingClient::new(RingOptions::new(node))
+        .write_many(&writes, &RequestOptions::default())
+        .await;
+    assert!(results.iter().all(Result::is_ok));
     assert_eq!(log.lock().iter().map(Vec::len).collect::<Vec<_>>(), [MAX_OPERATIONS, 1, 1, 1]);
 }

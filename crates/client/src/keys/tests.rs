@@ -161,3 +161,17 @@ async fn failed_collection_read_does_not_skip_key() {
     objects.next().await.expect_err("the first read fails");
     assert!(objects.next().await.expect("a key").is_some_and(|(entry, _)| entry.key == "a"));
 }
+
+#[tokio::test]
+async fn listing_leaves_dead_and_failing_nodes() {
+    let (dead, server) = serve(Vec::new()).await;
+    server.await.expect("its port is closed");
+    let (failing, _server) = serve(vec![line("a", 1) + "{", line("wrong", 2)]).await;
+    let (healthy, server) = serve(vec![line("b", 2)]).await;
+    let route = Route::new(&[dead.clone(), failing, healthy], crate::route::Balancing::Pinned);
+    let mut keys = dead.keys(b"b", KeysQuery::default()).with_route(&route);
+    assert_eq!(keys.next().await.expect("a failover").expect("a key").key, "a");
+    assert!(keys.next().await.expect_err("it is cut off").is_retryable());
+    assert_eq!(collect_keys(keys).await.expect("the rest"), ["b"]);
+    assert!(server.await.expect("no panic")[0].contains("after=c1"));
+}

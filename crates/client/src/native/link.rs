@@ -6,7 +6,7 @@
 mod driver;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
@@ -33,6 +33,10 @@ use crate::transport::upload_time;
 
 /// The sign-in timeout. Allows for the delay that nodes add when rejecting a wrong password.
 const SIGN_IN_TIMEOUT: Duration = Duration::from_secs(3);
+/// A late call waits this much longer each time that a large response has made progress.
+const DOWNLOAD_STEP: Duration = Duration::from_secs(3);
+/// Enough for 8 MiB at 64 KiB a second.
+const MAX_DOWNLOAD_STEPS: usize = 43;
 
 /// An error from opening a connection. No request was sent.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -69,7 +73,7 @@ pub(crate) enum LinkError {
 pub(crate) struct Link {
     calls: mpsc::Sender<Outgoing>,
     permits: Arc<Semaphore>,
-    read_count: Arc<AtomicU64>,
+    reads: Arc<driver::Reads>,
 }
 
 /// The key and credentials that a client authenticates with.
@@ -97,10 +101,10 @@ pub(crate) async fn dial(
         return Err(DialError::WrongNode { expected, actual: welcome.node });
     }
     let (calls, outgoing) = mpsc::channel(MAX_CALLS);
-    let read_count = Arc::new(AtomicU64::new(0));
-    tokio::spawn(driver::run(stream, transport, raw, outgoing, Arc::clone(&read_count)));
+    let reads = Arc::default();
+    tokio::spawn(driver::run(stream, transport, raw, outgoing, Arc::clone(&reads)));
     let permits = Arc::new(Semaphore::new(MAX_CALLS));
-    let link = Link { calls, permits, read_count };
+    let link = Link { calls, permits, reads };
     if let Some(credentials) = &identity.credentials {
         link.sign_in(credentials).await?;
     }
@@ -181,7 +185,7 @@ impl Link {
     /// The number of reads from the socket. If it stops growing while a call waits, the node's machine may be
     /// gone.
     pub(crate) fn read_count(&self) -> u64 {
-        self.read_count.load(Ordering::Relaxed)
+        self.reads.all.load(Ordering::Relaxed)
     }
 
     /// Whether the link still accepts calls.
@@ -200,7 +204,7 @@ impl Link {
     }
 
     /// Sends a call and waits for its response until `deadline` plus `grace`. A large value gets extra time
-    /// for its upload.
+    /// for its transfer.
     pub(crate) async fn call(
         &self,
         request: CallRequest,
@@ -219,10 +223,19 @@ impl Link {
             response.await.map_err(|_| LinkError::Broken("the connection is closed".to_owned()))?
         });
         let remaining = deadline.saturating_duration_since(Instant::now()) + grace;
+        let mut progress = self.reads.partial.load(Ordering::Relaxed);
         let mut outcome = timeout(remaining, &mut call).await;
         let was_sent = claimed.swap(true, Ordering::SeqCst);
         if outcome.is_err() && was_sent {
             outcome = timeout(upload_timeout, &mut call).await;
+            for _ in 0..MAX_DOWNLOAD_STEPS {
+                let previous =
+                    std::mem::replace(&mut progress, self.reads.partial.load(Ordering::Relaxed));
+                if outcome.is_ok() || progress == previous {
+                    break;
+                }
+                outcome = timeout(DOWNLOAD_STEP, &mut call).await;
+            }
         }
         match outcome.unwrap_or(Err(LinkError::TimedOut)) {
             // Regardless of the error, a call that the writer never picked up was not sent.

@@ -18,7 +18,7 @@ fn parses_problem_document() {
 
 #[test]
 fn missing_outcome_is_derived_from_status() {
-    assert_eq!(parse(503, "busy", Effect::Write).outcome, Outcome::Refused);
+    assert_eq!(parse(503, "upstream reset", Effect::Write).outcome, Outcome::Indeterminate);
     assert_eq!(parse(413, "", Effect::Write).outcome, Outcome::Refused);
     assert_eq!(parse(504, "", Effect::Write).outcome, Outcome::Indeterminate);
     assert_eq!(parse(500, "", Effect::Write).outcome, Outcome::Indeterminate);

@@ -143,6 +143,13 @@ impl Nodes {
         .collect()
     }
 
+    /// Avoids a node until it has passed a probe.
+    pub(super) fn require_probe(&mut self, endpoint: &Endpoint, now: Instant) {
+        for node in self.nodes.iter_mut().filter(|node| node.is_at(endpoint)) {
+            node.probe_at.get_or_insert(now);
+        }
+    }
+
     /// Keeps the avoidance: a node that is cut off from its peers passes probes, but fails requests.
     pub(super) fn record_probe_success(&mut self, endpoint: &Endpoint) {
         for node in self.nodes.iter_mut().filter(|node| node.is_at(endpoint)) {

@@ -6,13 +6,13 @@ use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{Conditions, Decided, StrongBucket};
 use crate::error::ClientError;
 use crate::human::clamp_duration;
 use crate::object::{NewObject, whole_seconds};
-use crate::outcome::Effect;
+use crate::outcome::{Effect, Outcome};
 
 /// A key that is renewed until this handle is dropped, and then released in the background. If that fails, or
 /// the runtime ends first, the key expires.
@@ -37,7 +37,7 @@ pub type Lock = Lease;
 impl StrongBucket {
     /// Acquires a lock, or returns `None` if it is already held. The lock is renewed in the background, and
     /// expires `ttl` (rounded up to whole seconds) after the last renewal. If this future is dropped, a lock
-    /// that it was about to get is released.
+    /// that it was about to get is released. Fails after the bucket's timeout if each response takes longer than `ttl`.
     pub async fn lock(
         &self,
         key: impl AsRef<[u8]>,
@@ -56,6 +56,7 @@ impl StrongBucket {
         let key = Bytes::copy_from_slice(key.as_ref());
         let ttl = Duration::from_secs(whole_seconds(clamp_duration(ttl)).max(1));
         let object = NewObject { value: value.into(), ttl: Some(ttl), ..NewObject::default() };
+        let started_at = Instant::now();
         loop {
             // The task outlives a cancelled caller, and then drops the lease.
             let task = tokio::spawn(self.clone().acquire(key.clone(), object.clone(), ttl));
@@ -64,6 +65,14 @@ impl StrongBucket {
                 // The response was so late that the lease may already have expired.
                 Some(lease) if !lease.is_surely_held() => drop(lease.release().await?),
                 lease => return Ok(lease),
+            }
+            if started_at.elapsed() >= self.timeout {
+                let endpoint = self.client.http().endpoint().to_string();
+                return Err(ClientError::TimedOut {
+                    endpoint,
+                    waited: ttl,
+                    outcome: Outcome::Refused,
+                });
             }
         }
     }
@@ -92,11 +101,14 @@ async fn renew(
     ttl: Duration,
     expiry_tx: watch::Sender<Instant>,
 ) {
+    let mut sent_at = *expiry_tx.borrow() - ttl;
     loop {
+        // Count from the request, since a late response leaves little of the lease.
+        let due_at = sent_at + ttl / 3;
         // Discover the other members, so that the lease survives a failure of the first node.
-        bucket.client.route().refresh().await;
-        sleep(ttl / 3).await;
-        let sent_at = Instant::now();
+        let _ = timeout_at(due_at, bucket.client.route().refresh()).await;
+        sleep_until(due_at).await;
+        sent_at = Instant::now();
         match bucket.renew(&key, version, ttl).await {
             Ok(true) => {
                 expiry_tx.send_replace(sent_at + ttl);
@@ -152,5 +164,34 @@ impl Drop for Lease {
             let (bucket, key, version) = (self.bucket.clone(), self.key.clone(), self.version);
             runtime.spawn(async move { bucket.delete_if(key, Conditions::version(version)).await });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fake::serve_http;
+
+    #[tokio::test]
+    async fn acquisition_ends_if_responses_outlast_lease() {
+        let ttl = Duration::from_secs(1);
+        let (client, _server) = serve_http(vec![String::new(); 2], ttl).await;
+        let result = client.strong("strong.jobs").with_timeout(2 * ttl).lock("report", ttl).await;
+        assert!(
+            matches!(result, Err(ClientError::TimedOut { outcome: Outcome::Refused, .. })),
+            "{result:?}"
+        );
+    }
+
+    #[tokio::test]
+    async fn late_lease_is_renewed_at_once() {
+        let (ttl, remaining) = (Duration::from_hours(1), Duration::from_mins(1));
+        let (client, _server) = serve_http(vec![String::new()], Duration::ZERO).await;
+        let (expiry_tx, mut expires_at) = watch::channel(Instant::now() + remaining);
+        tokio::spawn(renew(client.strong("strong.jobs"), "report".into(), 1, ttl, expiry_tx));
+        crate::timer::timeout(remaining, expires_at.changed())
+            .await
+            .expect("a renewal")
+            .expect("it runs");
     }
 }

@@ -217,3 +217,14 @@ async fn pinned_endpoint_keeps_host_header() {
     Client::new(endpoint).ready().await.expect("the name is not resolved");
     assert!(server.await.expect("no panic").contains("host: stator.invalid:7411\r\n"));
 }
+
+#[test]
+fn node_is_avoided_after_cancellation_but_not_rate_limit() {
+    let nodes = [1, 2].map(|port| client(([127, 0, 0, 1], port).into()));
+    let route = Route::new(&nodes, Balancing::Spread);
+    let limited = Response::builder().status(429).body(Bytes::new()).expect("a response");
+    route.attempts(SERVER_TIMEOUT).record(Some(&problem(&limited, Effect::Read)));
+    assert_eq!(route.next_node().endpoint(), nodes[0].endpoint());
+    drop(route.attempts(SERVER_TIMEOUT));
+    assert_eq!(route.next_node().endpoint(), nodes[1].endpoint());
+}

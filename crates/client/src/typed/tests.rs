@@ -1,4 +1,5 @@
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use serde::Deserialize;
 use stator_core::object::{Content, Metadata, Value};
@@ -99,6 +100,20 @@ async fn update_replaces_all_siblings_read() {
     assert_eq!(update.expect("it is written").0, cart(&["a", "b", "c"]));
     let context = Some(Bytes::from_static(b"read"));
     assert_eq!(written_carts(&fakes[0]), [(cart(&["a", "b", "c"]), context)]);
+}
+
+#[tokio::test]
+async fn slow_update_has_whole_timeout_for_its_write() {
+    let get = r#"["a"]"#.to_owned();
+    let (node, server) = crate::fake::serve_http(vec![get, String::new()], Duration::ZERO).await;
+    let options =
+        RequestOptions { timeout: Some(Duration::from_secs(10)), ..RequestOptions::default() };
+    let carts: Bucket<Cart> = node.bucket("carts").with_options(options);
+    carts
+        .update("alice", |_| std::thread::sleep(Duration::from_millis(5)))
+        .await
+        .expect("it is written");
+    assert_eq!(server.await.expect("no panic")[1], "PUT /v1/kv/carts/alice?timeout=10000 HTTP/1.1");
 }
 
 #[tokio::test]

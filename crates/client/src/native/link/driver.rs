@@ -38,23 +38,31 @@ pub(super) struct Outgoing {
     pub(super) claimed: Arc<AtomicBool>,
 }
 
+/// Counts the reads from the socket.
+#[derive(Debug, Default)]
+pub(super) struct Reads {
+    pub(super) all: AtomicU64,
+    /// Those that completed no response, and so belong to a large one.
+    pub(super) partial: AtomicU64,
+}
+
 type ReplySender = oneshot::Sender<Result<NodeResponse, LinkError>>;
 /// Calls that were sent but not answered yet.
 type Pending = Mutex<HashMap<u64, ReplySender>>;
 
 /// Sends calls and delivers responses until either direction ends. `raw` holds the bytes left over from the
-/// handshake, and `read_count` counts subsequent reads.
+/// handshake.
 pub(super) async fn run(
     stream: TcpStream,
     transport: Transport,
     raw: BytesMut,
     calls: mpsc::Receiver<Outgoing>,
-    read_count: Arc<AtomicU64>,
+    reads: Arc<Reads>,
 ) {
     let Transport { sealer, opener } = transport;
     let (read, write) = stream.into_split();
     let pending = Pending::default();
-    let mut reader = std::pin::pin!(read_loop(read, opener, raw, &pending, &read_count));
+    let mut reader = std::pin::pin!(read_loop(read, opener, raw, &pending, &reads));
     let result = tokio::select! {
         disconnect = &mut reader => Err(disconnect),
         exit = write_loop(write, sealer, calls, &pending) => Ok(exit),
@@ -102,16 +110,18 @@ async fn read_loop(
     mut opener: Opener,
     mut raw: BytesMut,
     pending: &Pending,
-    read_count: &AtomicU64,
+    reads: &Reads,
 ) -> Disconnect {
     let mut frames = FrameReader::new();
     loop {
         if let Err(error) = opener.feed(&mut raw, frames.input()) {
             return error.to_string().into();
         }
+        let mut is_partial = reads.all.load(Ordering::Relaxed) > 0;
         loop {
             match frames.next_frame() {
                 Ok(Some(frame)) => {
+                    is_partial = false;
                     if let Some(disconnect) = dispatch(frame, pending) {
                         return disconnect;
                     }
@@ -120,11 +130,12 @@ async fn read_loop(
                 Err(error) => return error.to_string().into(),
             }
         }
+        reads.partial.fetch_add(is_partial.into(), Ordering::Relaxed);
         raw.reserve(READ_BYTES);
         match stream.read_buf(&mut raw).await {
             Ok(0) => return "the node has closed the connection".into(),
             Ok(_) => {
-                read_count.fetch_add(1, Ordering::Relaxed);
+                reads.all.fetch_add(1, Ordering::Relaxed);
             }
             Err(error) => return error.to_string().into(),
         }

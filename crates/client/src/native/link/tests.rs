@@ -141,3 +141,21 @@ async fn dial_fails_on_wrong_node_key_or_address() {
     let error = dial("127.0.0.1:1", None, &identity(), TIMEOUT).await.expect_err("no listener");
     assert!(matches!(error, DialError::Unreachable(_)), "{error}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn call_waits_while_download_makes_progress() {
+    let (calls, mut outgoing) = mpsc::channel(1);
+    let link = Link { calls, permits: Arc::new(Semaphore::new(1)), reads: Arc::default() };
+    let download = async {
+        let call = outgoing.recv().await.expect("a call");
+        call.claimed.store(true, Ordering::SeqCst);
+        for _ in 0..3 * TIMEOUT.as_secs() {
+            link.reads.partial.fetch_add(1, Ordering::Relaxed);
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        assert!(!call.reply.is_closed());
+        call
+    };
+    let (result, _call) = tokio::join!(call(&link, get("k")), download);
+    assert_eq!(result.expect_err("it has stalled"), LinkError::TimedOut);
+}
