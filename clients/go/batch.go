@@ -269,7 +269,7 @@ func (r *route) executeChunk(ctx context.Context, attempts *attempts, target str
 		if r.ended(ctx) != nil {
 			break
 		}
-		r.nodes.failed(attempts.node, r.now())
+		attempts.reportFailure(result)
 		pending = slices.DeleteFunc(pending, func(op *operation) bool {
 			return op.err.isInDoubt() && !op.isRepeatable()
 		})

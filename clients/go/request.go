@@ -96,7 +96,8 @@ func (r response) failure(node string, isWrite bool) *Error {
 	}
 	err := newError(ErrRefused, "%s responded with %d: %s", node, r.status, cmp.Or(problem.Detail, "is it a Stator node?"))
 	err.Status, err.Code = r.status, problem.Type[strings.LastIndex(problem.Type, "/")+1:]
-	impliesRefusal := r.status/100 == 4 || r.status == 501 || r.status == 503
+	// A proxy may send 503 after it has forwarded the request. A node's 503 has one of these headers.
+	impliesRefusal := r.status/100 == 4 || r.status == 501 || r.status == 503 && (r.isFromNode() || r.header.Get("retry-after") != "")
 	isRefused := problem.Outcome == "refused" || problem.Outcome == "" && impliesRefusal
 	switch {
 	case isWrite && !isRefused:

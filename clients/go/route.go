@@ -23,6 +23,8 @@ const (
 	minUploadBytesPerSecond = 16 << 10
 	// The longest wait for the deadline of an attempt in doubt.
 	maxSettling = 10 * time.Second
+	// The longest wait for a body that shows no progress, in timeouts.
+	maxUploadTimeouts = 6
 )
 
 var membersRequest = request{method: http.MethodGet, target: "/v1/members"}
@@ -244,7 +246,7 @@ func (r *route) send(ctx context.Context, req request, timeout time.Duration) (r
 		if r.ended(ctx) != nil {
 			continue // That isn't the node's fault.
 		}
-		r.nodes.failed(attempts.node, r.now())
+		attempts.reportFailure(result)
 		if doubt != nil && req.isUnrepeatable || !attempts.backOff(ctx) {
 			return response{}, last
 		}
@@ -298,22 +300,27 @@ func (a *attempts) send(ctx context.Context, req request) response {
 
 func (a *attempts) exchange(ctx context.Context, req request) response {
 	upload := time.Duration(len(req.body)) * (time.Second / minUploadBytesPerSecond)
-	share, timeout := a.share, a.share+upload
+	share := a.share
 	if a.route.nodes.count() == 1 {
-		share, timeout = a.timeout, a.timeout
+		share = a.timeout
 	} else if upload/2 > share {
 		// A slow upload looks like a frozen node, and may take all the time. So rule that out first.
 		if lost := a.route.ask(ctx, a.node, membersRequest, a.limit(share)).lost; lost != nil {
 			return response{lost: &noResponse{cause: lost.cause, timedOut: lost.timedOut}}
 		}
 	}
-	timeout, a.expiry = a.limit(timeout), time.Time{}
+	// Bytes in the socket's buffer show no progress, so an upload may outlast the timeout.
+	overtime := upload
+	if upload/maxUploadTimeouts > a.timeout {
+		overtime = maxUploadTimeouts * a.timeout
+	}
+	share, a.expiry = a.limit(share), time.Time{}
+	timeout := max(share, share+overtime) // The sum may overflow.
 	if req.isUnrepeatable {
-		return a.exchangeOnce(ctx, req, timeout)
+		return a.exchangeOnce(ctx, req, timeout, overtime)
 	}
 	if req.needsDeadline() {
-		// An upload that makes progress may outlast the timeout, but not the context.
-		a.expiry = a.route.now().Add(min(share, timeout)).Add(upload)
+		a.expiry = a.route.now().Add(share).Add(upload)
 		if deadline, ok := ctx.Deadline(); ok {
 			a.expiry = earlier(a.expiry, deadline)
 		}
@@ -323,10 +330,10 @@ func (a *attempts) exchange(ctx context.Context, req request) response {
 }
 
 // exchangeOnce limits only connecting to the share: once the request is sent, there is no attempt to save time for.
-func (a *attempts) exchangeOnce(ctx context.Context, req request, share time.Duration) response {
+func (a *attempts) exchangeOnce(ctx context.Context, req request, share, overtime time.Duration) response {
 	req.connectTimeout = share
 	began := a.route.now()
-	result := a.route.ask(ctx, a.node, req, a.limit(a.timeout))
+	result := a.route.ask(ctx, a.node, req, max(share, a.limit(a.timeout)+overtime))
 	// Callers whose contexts end first would otherwise never notice a frozen node.
 	if now := a.route.now(); result.lost != nil && now.Sub(began) > share {
 		a.route.nodes.failed(a.node, now)
@@ -339,6 +346,13 @@ func earlier(a, b time.Time) time.Time {
 		return a
 	}
 	return b
+}
+
+func (a *attempts) reportFailure(result response) {
+	// A rate limit says nothing about the node's health.
+	if result.status != 429 {
+		a.route.nodes.failed(a.node, a.route.now())
+	}
 }
 
 // noteDoubt is for a last attempt that is in doubt. It may still be in a proxy, or on its way to a replica.

@@ -80,7 +80,7 @@ func TestLargeUploadProbesFirstAndGetsMoreTime(t *testing.T) {
 	timeouts := recordAttempts(client)
 	upload := request{method: http.MethodPost, body: make([]byte, 1<<20), isUnrepeatable: true}
 	_, err := client.route.send(background, upload, 8*time.Second)
-	if want := []time.Duration{2 * time.Second, 3 * time.Second, 8 * time.Second}; err != nil || !slices.Equal(*timeouts, want) {
+	if want := []time.Duration{2 * time.Second, 3 * time.Second, 56 * time.Second}; err != nil || !slices.Equal(*timeouts, want) {
 		t.Fatal(*timeouts, err)
 	}
 }

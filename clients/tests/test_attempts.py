@@ -95,6 +95,33 @@ def test_delayed_properties_do_not_undo_later_ones(language, node, db, name):
     assert db.bucket(name).properties()["ttl"] == 120
 
 
+def test_an_increment_is_not_repeated_after_the_503_of_a_proxy(language, node, db, name):
+    def reset_upstream(request):
+        if (response := forward(request, node))[1] != {"$scores": {"ann": 1}}:
+            return response
+        request.response_headers.clear()
+        return 503, {}
+
+    with two_nodes(language, reset_upstream) as client, pytest.raises(stator.IndeterminateError):
+        client.sorted_set(name, "scores").add("ann", 1)
+    assert db.sorted_set(name, "scores").add("ann", 1) == 2
+
+
+def test_a_rate_limit_does_not_take_a_node_out_of_service(language, name):
+    servers = []
+
+    def respond(request):
+        servers.append(request.server)
+        return (429, {"type": "/too-fast"}) if len(servers) == 1 else (200, 1)
+
+    # No avoidance would ever end.
+    language.set_clock(0)
+    with two_nodes(language, respond) as client:
+        for _ in range(40):
+            client.bucket(name).get("key")
+    assert servers[0] in servers[1:]
+
+
 def test_only_writes_that_are_retried_without_an_id_have_a_deadline(language, name):
     requests = []
 
@@ -212,3 +239,14 @@ def test_a_write_that_is_never_retried_moves_on_from_a_silent_handshake(language
             return len(select.select([first, second], [], [], 0)[0]) == 2
 
     assert despite_stalls(tries_both)
+
+
+def test_a_buffered_upload_may_outlast_the_timeout(language, name):
+    def respond(_):
+        time.sleep(1.5)
+        return 200, {}
+
+    # Attempts time out, but no stall ends the operation.
+    language.set_clock(0)
+    with MockNode(lambda request: respond(request) if len(mock.requests) < 6 else (400, {})) as mock:
+        language.connect(mock.url, discover=False, timeout=1).bucket(name).put("key", "x" * 200_000, context="")

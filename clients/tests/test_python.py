@@ -111,6 +111,27 @@ def test_a_cancelled_task_leaves_no_lock(node, name, method):
     assert stator.Client(node.url, timeout=TIMEOUT).bucket(f"strong.{name}").get("lock").raw == []
 
 
+def test_a_node_is_probed_after_a_cancelled_request(name):
+    async def main():
+        loop, silent = asyncio.get_running_loop(), []
+
+        def respond(request):
+            if not silent:
+                silent.append(request.server)
+                loop.call_soon_threadsafe(task.cancel)
+                request.connection.recv(1)
+            return None if request.server in silent else (200, 1)
+
+        with MockNode(respond) as first, MockNode(respond) as second:
+            async with stator.AsyncClient([first.url, second.url], discover=False, timeout=TIMEOUT) as db:
+                await asyncio.wait([task := asyncio.create_task(db.bucket(name).get("key"))])
+                for _ in range(20):
+                    await db.bucket(name).get("key")
+        assert silent[0].requests.count(f"/v1/kv/{name}") == 1
+
+    asyncio.run(main())
+
+
 def test_cancelled_requests_leave_no_connections(node, name):
     async def main():
         async with stator.AsyncClient(node.url, discover=False, timeout=TIMEOUT) as db:

@@ -77,6 +77,8 @@ def test_a_batch_repeats_only_safe_writes_and_keeps_its_doubt(language, name):
         sent.append([operation["key"] for operation in json.loads(request.body)])
         statuses = {"done": [204], "busy": [503, 204], "late": [504, 204], "doubt": [504, 413], "blind": [504]}
         results = [{"status": [*statuses[key], 400][len(sent) - 1], "problem": {"detail": key}} for key in sent[-1]]
+        for result in results:
+            result["problem"]["outcome"] = "indeterminate" if result["status"] == 504 else "refused"
         return 200, {"results": [result | {"index": index} for index, result in enumerate(results)]}
 
     keys = ["blind", "busy", "done", "doubt", "late"]

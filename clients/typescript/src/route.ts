@@ -27,6 +27,8 @@ const MAX_QUERY = 64_000;
 const MIN_UPLOAD_BYTES_PER_MS = 16.384;
 /** The longest wait for the deadline of an attempt in doubt. */
 const MAX_SETTLING_MS = 10_000;
+/** The longest wait for a body that shows no progress, in timeouts. */
+const MAX_UPLOAD_TIMEOUTS = 6;
 const MEMBERS: Request = { method: "GET", target: "/v1/members" };
 
 export type Query = Record<string, string | number | boolean | undefined>;
@@ -87,7 +89,9 @@ export function failure(node: string, result: Response | NoResponse, isWrite = f
   const problem = problemOf(result.body);
   const code = problem.type?.split("/").pop();
   const details = [`${node} responded with ${status}: ${problem.detail ?? "is it a Stator node?"}`, status, code] as const;
-  const refusedByStatus = (status >= 400 && status < 500) || status === 501 || status === 503;
+  // A proxy may send 503 after it has forwarded the request. A node's 503 has one of these headers.
+  const isNodeUnavailable = status === 503 && ("stator-request-id" in result.headers || "retry-after" in result.headers);
+  const refusedByStatus = (status >= 400 && status < 500) || status === 501 || isNodeUnavailable;
   if (isWrite && !(problem.outcome ? problem.outcome === "refused" : refusedByStatus)) {
     return new IndeterminateError(...details);
   }
@@ -253,7 +257,7 @@ export class Attempts {
   /** A frozen node keeps its connections open, so one attempt gets only a share of the time. */
   #shareMs: number;
   #count = 0;
-  #hadResponse = false;
+  #status: number | undefined;
   /** The deadline that the last attempt carried, if any. */
   #expiry: number | undefined;
   #settledAt = 0;
@@ -274,7 +278,7 @@ export class Attempts {
     const result = await this.#exchange(request);
     const wasSilent = result instanceof NoResponse && result.timedOut;
     this.#count++;
-    this.#hadResponse = !(result instanceof NoResponse);
+    this.#status = result instanceof NoResponse ? undefined : result.status;
     // A silent node misses its next turn: each other node may need a failed attempt to notice it too.
     this.#turns.set(this.node, turnsOf(this.node) + (wasSilent ? 2 : 1));
     if (wasSilent) this.#shareMs *= 1.5;
@@ -282,6 +286,8 @@ export class Attempts {
   }
 
   report({ hasFailed }: { hasFailed: boolean }): void {
+    // A rate limit says nothing about the node's health.
+    if (this.#status === 429) return;
     if (hasFailed) this.#route.nodes.failed(this.node, performance.now());
     else this.#route.nodes.succeeded(this.node);
   }
@@ -309,7 +315,7 @@ export class Attempts {
     const pauseMs = pause(Math.floor((this.#count - 1) / nodes.size));
     if (pauseMs >= maxWaitMs) return false;
     // Moving on from a dead node adds no load to the cluster, so it is free.
-    const isFree = !this.#hadResponse && this.#count < nodes.size;
+    const isFree = this.#status === undefined && this.#count < nodes.size;
     const budgetWaitMs = isFree ? 0 : nodes.reserveRetry(now, maxWaitMs);
     return budgetWaitMs !== undefined && timers.sleep(Math.max(pauseMs, budgetWaitMs));
   }
@@ -322,15 +328,17 @@ export class Attempts {
       const probe = await this.#route.exchange(this.node, MEMBERS, this.#limit(shareMs));
       if (probe instanceof NoResponse) return new NoResponse(probe.message, false, probe.timedOut);
     }
-    const timeoutMs = this.#limit(shareMs + uploadMs);
+    // Bytes in the socket's buffer show no progress, so an upload may outlast the timeout.
+    const overtimeMs = Math.min(uploadMs, MAX_UPLOAD_TIMEOUTS * this.#timeoutMs);
+    const timeoutMs = this.#limit(shareMs) + overtimeMs;
     this.#expiry = undefined;
     if (request.atMostOnce) {
       // Once it is sent, there is no other attempt to save time for.
-      return this.#route.exchange(this.node, { ...request, connectTimeoutMs: timeoutMs }, this.#limit(this.#timeoutMs));
+      const remainingMs = this.#limit(this.#timeoutMs) + overtimeMs;
+      return this.#route.exchange(this.node, { ...request, connectTimeoutMs: timeoutMs }, remainingMs);
     }
     if (needsDeadline(request)) {
-      // An upload that makes progress may outlast the timeout.
-      this.#expiry = performance.now() + Math.min(shareMs, timeoutMs) + uploadMs;
+      this.#expiry = performance.now() + this.#limit(shareMs) + uploadMs;
       request = this.#route.withDeadline(this.node, request, this.#expiry);
     }
     return this.#route.exchange(this.node, request, timeoutMs);

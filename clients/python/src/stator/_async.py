@@ -78,7 +78,12 @@ class _Driver(BaseDriver):
                 await asyncio.sleep(step.seconds)
             else:
                 with self.attempt(operation.fail), self.pool.lend(step.node) as http:
-                    operation.receive(await http.request(**_in_chunks(arguments(step))))
+                    try:
+                        operation.receive(await http.request(**_in_chunks(arguments(step))))
+                    except asyncio.CancelledError:
+                        # Callers with a shorter timeout would otherwise never notice a frozen node.
+                        self.route.nodes.require_probe(step.node)
+                        raise
         return operation.value
 
     async def stream(self, stream: Stream[T]) -> AsyncGenerator[T, None]:

@@ -77,6 +77,11 @@ class Nodes:
                     return node
         return None
 
+    def require_probe(self, node: str) -> None:
+        with self._mutex:
+            if (health := self._health.get(node)) and health.probe_at is None:
+                health.probe_at = 0.0
+
     def passed_probe(self, node: str, *, is_last_resort: bool) -> None:
         """Keeps the avoidance: a node that is cut off from its peers passes probes, and fails requests."""
         with self._mutex:

@@ -30,6 +30,8 @@ MAX_PROBE_TIMEOUT = 0.5
 MAX_QUERY = 64_000
 MIN_UPLOAD_RATE = 16 << 10
 """Bytes a second. An attempt gets more time for its body, which may share a slow link with others."""
+MAX_UPLOAD_TIMEOUTS = 6
+"""The longest wait for a body that shows no progress, in timeouts."""
 MAX_SETTLING = 10.0
 """The longest wait for the deadline of an attempt in doubt."""
 MAX_DEADLINE_MS = 2**53
@@ -123,7 +125,10 @@ def failure(node: str, result: Response | NoResponse, *, is_write: bool = False)
         problem = {"detail": result.body[:200].decode(errors="replace").strip()}
     status, code = result.status, str(problem.get("type", "")).rpartition("/")[2] or None
     details = (f"{node} responded with {status}: {problem.get('detail') or 'is it a Stator node?'}", status, code)
-    outcome = problem.get("outcome") or ("refused" if 400 <= status < 500 or status in (501, 503) else None)
+    # A proxy may send 503 after it has forwarded the request. A node's 503 has one of these headers.
+    is_busy = status == 503 and ("stator-request-id" in result.headers or "retry-after" in result.headers)
+    implies_refusal = status // 100 == 4 or status == 501 or is_busy
+    outcome = problem.get("outcome") or ("refused" if implies_refusal else None)
     if is_write and outcome != "refused":
         return IndeterminateError(*details)
     if status == 412:
@@ -261,7 +266,7 @@ class Attempts:
         self._shortest = self._timeout / 10
         self._turns: Counter[str] = Counter()
         self._count = 0
-        self._had_response = False
+        self._status: int | None = None
         # The deadline that the last attempt carried, if any.
         self._expiry: float | None = None
         self._settled_at = 0.0
@@ -274,7 +279,7 @@ class Attempts:
         result = yield from self._exchange(request)
         self._count += 1
         self._turns[self.node] += 1
-        self._had_response = isinstance(result, Response)
+        self._status = result.status if isinstance(result, Response) else None
         if isinstance(result, NoResponse) and result.timed_out:
             # A silent node misses its next turn: each other node may need a failed attempt to notice it too.
             self._turns[self.node] += 1
@@ -289,13 +294,14 @@ class Attempts:
             probe = yield from self._route.exchange(self.node, MEMBERS, self._limit(share))
             if isinstance(probe, NoResponse):
                 return replace(probe, maybe_sent=False)
-        timeout, self._expiry = self._limit(share + upload), None
+        # Bytes in the socket's buffer show no progress, so an upload may outlast the timeout.
+        share, overtime = self._limit(share), min(upload, MAX_UPLOAD_TIMEOUTS * self._timeout)
+        timeout, self._expiry = share + overtime, None
         if not request.repeatable:
             # Once it is sent, there is no other attempt to save time for.
-            return (yield from self._route.exchange(self.node, request, self._limit(self._timeout), timeout))
+            return (yield from self._route.exchange(self.node, request, self._limit(self._timeout) + overtime, timeout))
         if request.needs_deadline:
-            # An upload that makes progress may outlast the timeout.
-            self._expiry = time.monotonic() + min(share, timeout) + upload
+            self._expiry = time.monotonic() + share + upload
             request = self._route.with_deadline(self.node, request, self._expiry)
         return (yield from self._route.exchange(self.node, request, timeout))
 
@@ -303,6 +309,8 @@ class Attempts:
         return min(timeout, max(self._deadline - time.monotonic(), self._shortest))
 
     def report(self, *, has_failed: bool) -> None:
+        if self._status == 429:
+            return  # A rate limit says nothing about the node's health.
         if has_failed:
             self._route.nodes.failed(self.node, time.monotonic())
         else:
@@ -325,7 +333,7 @@ class Attempts:
         if (wait := pause((self._count - 1) // len(nodes))) >= max_wait or self._route.is_closing:
             return False
         # Moving on from a dead node adds no load to the cluster, so it is free.
-        if self._had_response or self._count >= len(nodes):
+        if self._status or self._count >= len(nodes):
             if (budget_wait := nodes.reserve_retry(now, max_wait)) is None:
                 return False
             wait = max(wait, budget_wait)
