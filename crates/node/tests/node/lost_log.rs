@@ -1,7 +1,7 @@
 //! A node whose log has lost a segment, with and without other replicas.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use stator_core::object::{Metadata, ObjectKey, Value, WriteId};
@@ -19,38 +19,55 @@ use crate::rig::{
     temp_dir, values, w, wait_for_replicas, wait_until,
 };
 
-/// Returns a value that contains `text` and is large enough to stay in the log. Its size also keeps its
-/// segment too full to be cleaned.
+/// Returns a value that contains `text` and is large enough to stay in the log.
 fn large_value(text: &str) -> Vec<u8> {
     format!("<{text}>{:16000}", "").into_bytes()
 }
 
-/// Fills the current segment, so that the next write goes to a later one.
-async fn fill_segment(node: &NodeHandle, name: &str) {
-    put(node, name, &vec![1; 2 << 20]).await.expect("acknowledged");
-}
-
-/// Removes the segments that contain the value built from `text`.
-fn remove_segments_with(data_dir: &Path, text: &str) {
-    let (value, mut removed) = (format!("<{text}>"), 0);
-    for entry in fs::read_dir(data_dir.join("store/data")).expect("readable") {
-        let path = entry.expect("readable").path();
-        if String::from_utf8_lossy(&fs::read(&path).expect("readable")).contains(&value) {
-            fs::remove_file(path).expect("removed");
-            removed += 1;
+/// Fills the current segment, so that the next write goes to a later one. The values don't compress, which keeps the
+/// segment too full to be cleaned.
+async fn fill_segment(node: &NodeHandle, data_dir: &Path, name: &str) {
+    for number in 0.. {
+        let noise = rand::random_iter::<u128>().take(1 << 15).flat_map(u128::to_le_bytes);
+        let value: Vec<u8> = format!("<{name}>").bytes().chain(noise).collect();
+        put(node, &format!("{name}{number}"), &value).await.expect("acknowledged");
+        if segments_with(data_dir, name).len() > 1 {
+            return;
         }
     }
-    assert!(removed > 0, "no segment has {text}");
+}
+
+fn files(data_dir: &Path, extension: &str) -> Vec<PathBuf> {
+    let entries = fs::read_dir(data_dir.join("store/data")).expect("readable");
+    let paths = entries.map(|entry| entry.expect("readable").path());
+    paths.filter(|path| path.extension().is_some_and(|found| found == extension)).collect()
+}
+
+/// The segments that contain the value built from `text`.
+fn segments_with(data_dir: &Path, text: &str) -> Vec<PathBuf> {
+    let value = format!("<{text}>");
+    let has_value = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).contains(&value);
+    files(data_dir, "log").into_iter().filter(|path| fs::read(path).is_ok_and(has_value)).collect()
+}
+
+fn remove_segments_with(data_dir: &Path, text: &str) {
+    let segments = segments_with(data_dir, text);
+    assert!(!segments.is_empty(), "no segment has {text}");
+    for path in segments {
+        fs::remove_file(path).expect("removed");
+    }
 }
 
 /// Waits until all keys in a stopped node's log are indexed in tables.
 async fn flush_index(data_dir: &Path) {
+    let old_states = files(data_dir, "state");
     let store =
         open_on_disk(&data_dir.join("store"), &DiskSettings::default()).expect("opens").store;
+    store.upgrade_format().expect("writable");
     store.reclaim();
-    // Writing the first table replaces the initial state file.
+    // Writing a table replaces the state file.
     wait_until("a table is written", async || {
-        (!data_dir.join("store/data/1.state").exists()).then_some(())
+        old_states.iter().all(|path| !path.exists()).then_some(())
     })
     .await;
 }
@@ -93,7 +110,7 @@ async fn single_node_with_lost_log_tail_requires_accept_loss() {
     let config = || disk_config("n1", dir.path());
     let node = start_ready(config()).await;
     put(&node.handle(), "early", b"milk").await.expect("acknowledged");
-    fill_segment(&node.handle(), "filler").await;
+    fill_segment(&node.handle(), dir.path(), "filler").await;
     node.stop().await;
     // The record of this restart will be lost along with the log's tail.
     let node = start_ready(config()).await;
@@ -123,13 +140,21 @@ async fn single_node_with_lost_log_tail_requires_accept_loss() {
 async fn lost_old_segment_affects_only_its_values() {
     let dir = temp_dir();
     let config = || disk_config("n1", dir.path());
+    // The conversion to the newest format rewrites two segments, and would move their values to the log's tail.
+    let node = start_ready(config()).await;
+    put(&node.handle(), "early", b"milk").await.expect("acknowledged");
+    node.stop().await;
+    flush_index(dir.path()).await;
     let node = start_ready(config()).await;
     let handle = node.handle();
+    for name in ["first", "second"] {
+        fill_segment(&handle, dir.path(), name).await;
+    }
     for name in ["replaced", "deleted", "dropped"] {
         put(&handle, name, &large_value("old")).await.expect("acknowledged");
     }
     let version = write_strong(&handle, Condition::None, "old").await.expect("agreed");
-    fill_segment(&handle, "filler").await;
+    fill_segment(&handle, dir.path(), "filler").await;
     let intact_keys: Vec<String> = (0..50).map(|number| format!("kept{number}")).collect();
     for name in &intact_keys {
         put(&handle, name, &large_value(name)).await.expect("acknowledged");
@@ -156,7 +181,10 @@ async fn lost_old_segment_affects_only_its_values() {
     assert!(next_version > version, "version {next_version} after {version}");
     node.stop().await;
 
-    assert_eq!(accept_loss(dir.path()).expect("accepted").dropped, [key("dropped").to_string()]);
+    let mut dropped = accept_loss(dir.path()).expect("accepted").dropped;
+    // Some fillers were in the same segment.
+    dropped.retain(|name| !name.contains("second") && !name.contains("filler"));
+    assert_eq!(dropped, [key("dropped").to_string()]);
     let node = start_ready(config()).await;
     assert!(values(&node.handle(), "dropped").await.is_empty());
     assert_eq!(values(&node.handle(), "replaced").await, [b"new"]);
