@@ -74,6 +74,12 @@ func (c *Counter) add(ctx context.Context, amount int64) ([]byte, error) {
 	now := time.Now()
 	next := c.client.writers.take(c.object, amount, now)
 	document, err := c.post(ctx, map[string]any{"tally": next}, request{isHarmlessIfLate: true})
+	// A drop or a restore has ended this writer. Nothing was written, so a new one can't count twice.
+	if next.Sequence > 1 && hasCode(err, "typed-invalid") {
+		now = time.Now()
+		next = firstTally(amount, now)
+		document, err = c.post(ctx, map[string]any{"tally": next}, request{isHarmlessIfLate: true})
+	}
 	// Each cancelled or failed increment has used up an id.
 	if hasCode(err, "too-many-entries") {
 		return c.updateOnce(ctx, map[string]any{"add": amount})

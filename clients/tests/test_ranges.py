@@ -166,11 +166,11 @@ def test_a_dropped_bucket_is_empty_and_ends_its_feed(db, name):
 
 def test_a_dropped_counter_counts_from_zero(language, node, db, name):
     counter = db.counter(name, "counter")
-    counter.add(5)
+    language.add_concurrently(counter, 40)
     language.connect(node.url).bucket(name).drop()
-    with pytest.raises(stator.StatorError, match="bucket was dropped"):
-        counter.add(1)
     assert counter.add(1) == 1
+    language.add_concurrently(counter, 40)
+    assert counter.get() == 41
 
 
 def test_a_drop_is_not_repeated(proxy, proxied, name):

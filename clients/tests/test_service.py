@@ -367,3 +367,12 @@ def test_acknowledged_writes_survive_frozen_and_isolated_nodes(languages, tmp_pa
 
 def known_members(node):
     return httpx.get(f"{node.url}/v1/members", timeout=TIMEOUT, trust_env=False).json()["members"]
+
+
+def test_an_increment_in_doubt_gets_no_new_id(language, name):
+    responses = [(200, 1), (504, {}), (400, {"type": "/problems/typed-invalid"}), (200, 2)]
+    with MockNode(lambda _: responses.pop(0)) as mock:
+        counter = language.connect(mock.url, discover=False).counter(name, "counter")
+        counter.add(1)
+        with pytest.raises(stator.IndeterminateError):
+            counter.add(1)

@@ -108,12 +108,18 @@ export class Writers {
   add<T>(names: string[], amount: bigint, send: (update: object) => Promise<T>): Promise<T> {
     const counter = JSON.stringify(names);
     return this.#inFlight.run(async () => {
-      const now = Date.now();
+      let now = Date.now();
       const last = this.#idle.get(counter)?.pop();
       const isUsable = last && now - last.since <= MAX_WRITER_IDLE_MS && Number.isSafeInteger(Number(last.total + amount));
-      const tally = isUsable ? { ...last, sequence: last.sequence + 1, total: last.total + amount } : firstTally(amount);
+      let tally = isUsable ? { ...last, sequence: last.sequence + 1, total: last.total + amount } : firstTally(amount);
       // After an error the total is in doubt, so the writer is dropped.
-      const result = await send({ tally });
+      const result = await send({ tally }).catch((error: unknown) => {
+        if (!(isUsable && error instanceof RefusedError && error.code === "typed-invalid")) throw error;
+        // A drop or a restore has ended this writer. Nothing was written, so a new one can't count twice.
+        tally = firstTally(amount);
+        now = tally.since;
+        return send({ tally });
+      });
       const idle = this.#idle.get(counter) ?? [];
       this.#idle.delete(counter);
       this.#idle.set(counter, [...idle, { ...tally, since: now }]);

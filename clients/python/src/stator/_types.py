@@ -82,7 +82,15 @@ class Writers:
         else:
             tally = Tally(last.writer, last.sequence + 1, last.total + amount, last.since)
         # After an error the total is in doubt, so the writer is dropped.
-        result = yield from send({"tally": vars(tally)})
+        try:
+            result = yield from send({"tally": vars(tally)})
+        except RefusedError as error:
+            if error.code != "typed-invalid" or tally.sequence == 1:
+                raise
+            # A drop or a restore has ended this writer. Nothing was written, so a new one can't count twice.
+            tally = Tally.first(amount)
+            now = tally.since
+            result = yield from send({"tally": vars(tally)})
         with self._mutex:
             self._idle[counter] = [*self._idle.pop(counter, []), Tally(tally.writer, tally.sequence, tally.total, now)]
             if len(self._idle) > MAX_IDLE_COUNTERS:
