@@ -16,7 +16,9 @@ const (
 	discoveryInterval = 30 * time.Second
 	minPause          = 20 * time.Millisecond
 	maxPause          = 500 * time.Millisecond
-	maxProbeTimeout   = 500 * time.Millisecond
+	baseProbeTimeout  = 500 * time.Millisecond
+	// TCP, TLS and the request.
+	probeRoundTrips = 4
 	// minShare keeps a context that is about to end from making a healthy node look frozen.
 	minShare = 100 * time.Millisecond
 	// An attempt gets more time for its body.
@@ -51,6 +53,7 @@ type route struct {
 	mutex         sync.Mutex
 	cluster       string
 	nextDiscovery time.Time
+	roundTrip     time.Duration // Of the last discovery.
 }
 
 // ended returns the reason why an operation must stop, or nil.
@@ -149,6 +152,7 @@ func (r *route) discover(ctx context.Context, timeout time.Duration) {
 		}
 		return
 	}
+	r.roundTrip = r.now().Sub(now)
 	var document membersDocument
 	if result.parse(&document) != nil || document.Members == nil {
 		return // The request that follows reports the cause.
@@ -173,7 +177,10 @@ func (r *route) probeDueNode(ctx context.Context, timeout time.Duration, isRetry
 	if !ok {
 		return
 	}
-	result := r.ask(ctx, node, membersRequest, min(timeout, maxProbeTimeout))
+	r.mutex.Lock()
+	timeout = min(timeout, baseProbeTimeout+probeRoundTrips*r.roundTrip)
+	r.mutex.Unlock()
+	result := r.ask(ctx, node, membersRequest, timeout)
 	if result.lost != nil || result.status >= 500 {
 		return
 	}

@@ -250,3 +250,14 @@ def test_a_buffered_upload_may_outlast_the_timeout(language, name):
     language.set_clock(0)
     with MockNode(lambda request: respond(request) if len(mock.requests) < 6 else (400, {})) as mock:
         language.connect(mock.url, discover=False, timeout=1).bucket(name).put("key", "x" * 200_000, context="")
+
+
+def test_a_distant_member_passes_its_probe(language, name):
+    def respond(request):
+        if not request.path.startswith("/v1/members"):
+            return 200, request.server is member
+        time.sleep(0.7)
+        return members("ours", member)
+
+    with MockNode(respond) as endpoint, MockNode(respond) as member:
+        assert despite_stalls(lambda: language.connect(endpoint.url).bucket(name).get("key").value)

@@ -21,7 +21,9 @@ const DISCOVERY_INTERVAL_MS = 30_000;
 const MIN_PAUSE_MS = 20;
 const MAX_PAUSE_MS = 500;
 const MAX_IN_FLIGHT = 64;
-const MAX_PROBE_TIMEOUT_MS = 500;
+const BASE_PROBE_TIMEOUT_MS = 500;
+/** TCP, TLS and the request. */
+const PROBE_ROUND_TRIPS = 4;
 const MAX_QUERY = 64_000;
 /** 16 KiB a second. An attempt gets more time for its body. */
 const MIN_UPLOAD_BYTES_PER_MS = 16.384;
@@ -133,6 +135,7 @@ export class Route {
   readonly #scheme: string;
   #cluster: string | undefined;
   #nextDiscovery: number;
+  #probeTimeoutMs = BASE_PROBE_TIMEOUT_MS;
 
   constructor(options: ClientOptions) {
     this.timeoutMs = options.timeoutMs ?? DEFAULT_TIMEOUT_MS;
@@ -176,6 +179,7 @@ export class Route {
       this.nodes.failed(node, performance.now());
       return;
     }
+    this.#probeTimeoutMs = BASE_PROBE_TIMEOUT_MS + PROBE_ROUND_TRIPS * (performance.now() - now);
     try {
       const { cluster, members } = JSON.parse(result.body.toString()) as Members;
       const serving = members.filter(({ state }) => state !== "joining" && state !== "removed");
@@ -191,7 +195,7 @@ export class Route {
   async probeDueNode(isRetry: boolean, timeoutMs = this.timeoutMs / 4): Promise<void> {
     const node = this.nodes.claimProbe(performance.now(), isRetry);
     if (node === undefined) return;
-    const result = await this.exchange(node, MEMBERS, Math.min(timeoutMs, MAX_PROBE_TIMEOUT_MS));
+    const result = await this.exchange(node, MEMBERS, Math.min(timeoutMs, this.#probeTimeoutMs));
     if (result instanceof NoResponse || result.status >= 500) return;
     const cluster = clusterOf(result);
     // An older node ignores the header that names the cluster, so it only serves as a last resort.

@@ -26,7 +26,9 @@ DEFAULT_TIMEOUT = 10.0
 DISCOVERY_INTERVAL = 30.0
 MIN_PAUSE = 0.02
 MAX_PAUSE = 0.5
-MAX_PROBE_TIMEOUT = 0.5
+BASE_PROBE_TIMEOUT = 0.5
+PROBE_ROUND_TRIPS = 4
+"""TCP, TLS and the request."""
 MAX_QUERY = 64_000
 MIN_UPLOAD_RATE = 16 << 10
 """Bytes a second. An attempt gets more time for its body, which may share a slow link with others."""
@@ -159,6 +161,7 @@ class Route:
         self.nodes = Nodes(seeds, are_members=not discover)
         self.is_closing = False
         self._cluster: str | None = None
+        self._probe_timeout = BASE_PROBE_TIMEOUT
         self._next_discovery = 0.0 if discover else float("inf")
 
     def region_confirms_of(self, bucket: str) -> int | str | None:
@@ -198,6 +201,7 @@ class Route:
             self._next_discovery = 0.0
             self.nodes.failed(node, time.monotonic())
             return
+        self._probe_timeout = BASE_PROBE_TIMEOUT + PROBE_ROUND_TRIPS * (time.monotonic() - now)
         try:
             document = json.loads(result.body)
             serving = [member for member in document["members"] if member["state"] not in ("joining", "removed")]
@@ -210,7 +214,7 @@ class Route:
         """Lets a new or failed node get requests again if it responds."""
         if not (node := self.nodes.claim_probe(time.monotonic(), only_new=is_retry)):
             return
-        result = yield from self.exchange(node, MEMBERS, min(timeout, MAX_PROBE_TIMEOUT))
+        result = yield from self.exchange(node, MEMBERS, min(timeout, self._probe_timeout))
         if not isinstance(result, Response) or result.status >= 500:
             return
         try:
