@@ -33,8 +33,10 @@ var membersRequest = request{method: http.MethodGet, target: "/v1/members"}
 
 type membersDocument struct {
 	Cluster string
-	Members []struct{ State, HTTP string }
+	Members []clusterMember
 }
+
+type clusterMember struct{ ID, State, HTTP string }
 
 // A route finds the nodes of a cluster, and sends requests to them.
 type route struct {
@@ -52,6 +54,7 @@ type route struct {
 
 	mutex         sync.Mutex
 	cluster       string
+	memberIDs     map[string]bool
 	nextDiscovery time.Time
 	roundTrip     time.Duration // Of the last discovery.
 }
@@ -158,7 +161,9 @@ func (r *route) discover(ctx context.Context, timeout time.Duration) {
 		return // The request that follows reports the cause.
 	}
 	var serving []string
+	r.memberIDs = map[string]bool{}
 	for _, member := range document.Members {
+		r.memberIDs[member.ID] = true
 		url, ok := parseEndpoint(r.scheme + "://" + member.HTTP)
 		if ok && member.State != "joining" && member.State != "removed" {
 			serving = append(serving, url)
@@ -188,9 +193,10 @@ func (r *route) probeDueNode(ctx context.Context, timeout time.Duration, isRetry
 	hasCluster := result.parse(&document) == nil && document.Cluster != ""
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
-	// An older node ignores the header that names the cluster, so it only serves as a last resort.
 	isOurs := r.nodes.isSeed(node) || hasCluster && document.Cluster == r.cluster
-	if result.isFromNode() {
+	// An older node ignores the header that names the cluster. It is a last resort, if it knows one of our members.
+	knowsOurs := slices.ContainsFunc(document.Members, func(member clusterMember) bool { return r.memberIDs[member.ID] })
+	if result.isFromNode() && (isOurs || knowsOurs) {
 		r.nodes.passedProbe(node, !isOurs)
 	}
 }

@@ -261,3 +261,21 @@ def test_a_distant_member_passes_its_probe(language, name):
 
     with MockNode(respond) as endpoint, MockNode(respond) as member:
         assert despite_stalls(lambda: language.connect(endpoint.url).bucket(name).get("key").value)
+
+
+@pytest.mark.parametrize(("cluster", "expected"), [("ours", "old"), ("other", "tunnel")])
+def test_an_old_node_is_a_last_resort_only_in_its_own_cluster(language, name, cluster, expected):
+    def respond(request):
+        if request.path.startswith("/v1/members"):
+            without_id = {"members": members(cluster, old)[1]["members"]}
+            return (200, without_id) if request.server is old else members("ours", old)
+        return (200, "old") if request.server is old else (statuses.pop(), "tunnel")
+
+    statuses = []
+    with MockNode(respond) as tunnel, MockNode(respond) as old:
+
+        def reaches_expected():
+            statuses[:] = [200, 503]
+            return language.connect(tunnel.url).bucket(name).get("key").value == expected
+
+        assert despite_stalls(reaches_expected)

@@ -147,7 +147,8 @@ def test_updates_of_one_key_take_turns(proxy, proxied, name):
 
 
 def members(cluster, *nodes):
-    return 200, {"cluster": cluster, "members": [{"state": "up", "http": node.address} for node in nodes]}
+    listed = [{"id": f"{cluster}-{node.address}", "state": "up", "http": node.address} for node in nodes]
+    return 200, {"cluster": cluster, "members": listed}
 
 
 def reads(node):

@@ -44,7 +44,7 @@ interface Problem {
 
 interface Members {
   cluster?: string;
-  members: { state: string; http: string }[];
+  members: { id: string; state: string; http: string }[];
 }
 
 export function percentEncode(value: string | number | boolean): string {
@@ -115,11 +115,12 @@ function needsDeadline({ method, headers, atMostOnce, harmlessIfLate }: Request)
   return method !== "GET" && !atMostOnce && !harmlessIfLate && !headers?.["idempotency-key"];
 }
 
-function clusterOf({ body }: Response): string | undefined {
+function identityOf({ body }: Response): { cluster?: string; ids: string[] } {
   try {
-    return (JSON.parse(body.toString()) as Members).cluster;
+    const { cluster, members } = JSON.parse(body.toString()) as Members;
+    return { cluster, ids: members.map(({ id }) => id) };
   } catch {
-    return undefined;
+    return { ids: [] };
   }
 }
 
@@ -134,6 +135,7 @@ export class Route {
   readonly inFlight = new Semaphore(MAX_IN_FLIGHT);
   readonly #scheme: string;
   #cluster: string | undefined;
+  #memberIds = new Set<string>();
   #nextDiscovery: number;
   #probeTimeoutMs = BASE_PROBE_TIMEOUT_MS;
 
@@ -186,6 +188,7 @@ export class Route {
       const found = serving.map(({ http }) => new URL(`${this.#scheme}//${http}`).origin);
       this.nodes.setMembers(found, now);
       this.#cluster = cluster;
+      this.#memberIds = new Set(members.map(({ id }) => id));
     } catch {
       // The request that follows reports the cause.
     }
@@ -197,9 +200,10 @@ export class Route {
     if (node === undefined) return;
     const result = await this.exchange(node, MEMBERS, Math.min(timeoutMs, this.#probeTimeoutMs));
     if (result instanceof NoResponse || result.status >= 500) return;
-    const cluster = clusterOf(result);
-    // An older node ignores the header that names the cluster, so it only serves as a last resort.
+    const { cluster, ids } = identityOf(result);
     const isOurs = this.nodes.isSeed(node) || (Boolean(cluster) && cluster === this.#cluster);
+    // An older node ignores the header that names the cluster. It is a last resort, if it knows one of our members.
+    if (!isOurs && !ids.some((id) => this.#memberIds.has(id))) return;
     if ("stator-request-id" in result.headers) this.nodes.passedProbe(node, { isLastResort: !isOurs });
   }
 

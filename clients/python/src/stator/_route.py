@@ -161,6 +161,7 @@ class Route:
         self.nodes = Nodes(seeds, are_members=not discover)
         self.is_closing = False
         self._cluster: str | None = None
+        self._member_ids: set[str] = set()
         self._probe_timeout = BASE_PROBE_TIMEOUT
         self._next_discovery = 0.0 if discover else float("inf")
 
@@ -207,6 +208,7 @@ class Route:
             serving = [member for member in document["members"] if member["state"] not in ("joining", "removed")]
             self.nodes.set_members([f"{self.scheme}://{member['http']}" for member in serving], now)
             self._cluster = document.get("cluster")
+            self._member_ids = {member["id"] for member in document["members"]}
         except (ValueError, KeyError, TypeError):
             return  # The request that follows reports the cause.
 
@@ -218,12 +220,13 @@ class Route:
         if not isinstance(result, Response) or result.status >= 500:
             return
         try:
-            cluster = json.loads(result.body).get("cluster")
-        except (ValueError, AttributeError):
-            cluster = None
-        # An older node ignores the header that names the cluster, so it only serves as a last resort.
+            document = json.loads(result.body)
+            cluster, ids = document.get("cluster"), {member["id"] for member in document["members"]}
+        except (ValueError, AttributeError, KeyError, TypeError):
+            cluster, ids = None, set()
         is_ours = self.nodes.is_seed(node) or (cluster and cluster == self._cluster)
-        if "stator-request-id" in result.headers:
+        # An older node ignores the header that names the cluster. It is a last resort, if it knows one of our members.
+        if "stator-request-id" in result.headers and (is_ours or ids & self._member_ids):
             self.nodes.passed_probe(node, is_last_resort=not is_ours)
 
     def send(self, request: Request, timeout: float | None = None) -> Steps[Response]:
