@@ -210,9 +210,7 @@ func (b *Bucket[T]) write(ctx context.Context, method, key string, body []byte, 
 	if causalContext != "" {
 		req.headers["stator-context"] = causalContext
 	}
-	if isStrong(b.name) {
-		req.headers["idempotency-key"] = newUUID()
-	}
+	req.needsID = isStrong(b.name)
 	if method == http.MethodPut {
 		req.headers["content-type"] = b.codec.ContentType
 	}

@@ -63,7 +63,7 @@ func (c *Counter) Add(ctx context.Context, amount int64) (int64, error) {
 
 func (c *Counter) add(ctx context.Context, amount int64) ([]byte, error) {
 	if isStrong(c.object.bucket) {
-		req := request{method: http.MethodPost, headers: headers{"idempotency-key": newUUID()}}
+		req := request{method: http.MethodPost, needsID: true}
 		result, err := c.client.route.sendTo(ctx, c.object, query{"add": strconv.FormatInt(amount, 10)}, req)
 		return result.body, err
 	}
@@ -111,7 +111,8 @@ type tally struct {
 }
 
 func firstTally(amount int64, now time.Time) tally {
-	return tally{Writer: strings.ReplaceAll(newUUID(), "-", ""), Sequence: 1, Total: amount, Since: now.UnixMilli()}
+	writer := strings.ReplaceAll(newUUID(now.UnixMilli()), "-", "")
+	return tally{Writer: writer, Sequence: 1, Total: amount, Since: now.UnixMilli()}
 }
 
 // writers has the last acknowledged tallies of a client, by counter. Each is used by one increment at a time.

@@ -221,7 +221,7 @@ func (l *Lock) write(ctx context.Context, req request, parameters query, timeout
 	if req.target, err = l.object.target(parameters); err != nil {
 		return response{}, err
 	}
-	req.headers["idempotency-key"] = newUUID()
+	req.needsID = true
 	return l.client.route.send(ctx, req, timeout)
 }
 

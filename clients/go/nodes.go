@@ -176,6 +176,19 @@ func (n *nodes) clock(url string) *clockReading {
 	return n.latestClock
 }
 
+// slowestTime returns the time on the slowest of the nodes' clocks, or the zero time if none is known.
+func (n *nodes) slowestTime(now time.Time) (slowest time.Time) {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	for _, known := range n.known {
+		if known.clock != nil {
+			remote := known.clock.remote.Add(now.Sub(known.clock.local))
+			slowest = earlier(cmp.Or(slowest, remote), remote)
+		}
+	}
+	return slowest
+}
+
 // reserveRetry returns the time until the budget allows a retry, or false if that is later than maxWait.
 func (n *nodes) reserveRetry(now time.Time, maxWait time.Duration) (time.Duration, bool) {
 	n.mutex.Lock()

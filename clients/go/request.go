@@ -32,6 +32,8 @@ type request struct {
 	isUnrepeatable bool
 	// isHarmlessIfLate is set for a tally, which has an id, and for a batch of reads.
 	isHarmlessIfLate bool
+	// needsID is set for a write of a strong key. All its attempts get the same idempotency key.
+	needsID bool
 	// connectTimeout, if set, is a shorter timeout for connecting, including the TLS handshake.
 	connectTimeout time.Duration
 }
@@ -40,7 +42,7 @@ func (r request) isWrite() bool { return r.method != http.MethodGet }
 
 // needsDeadline reports whether a delayed attempt could undo a write that follows the acknowledged retry.
 func (r request) needsDeadline() bool {
-	return r.isWrite() && !r.isUnrepeatable && !r.isHarmlessIfLate && r.headers["idempotency-key"] == ""
+	return r.isWrite() && !r.isUnrepeatable && !r.isHarmlessIfLate && !r.needsID
 }
 
 // withHeader returns a copy that has this header too.
@@ -175,9 +177,9 @@ func (o object) target(parameters query) (string, error) {
 func isStrong(bucket string) bool { return strings.HasPrefix(bucket, "strong.") }
 
 // newUUID returns a UUID of version 7, as nodes require for an idempotency key.
-func newUUID() string {
+func newUUID(millis int64) string {
 	var id [16]byte
-	binary.BigEndian.PutUint64(id[:], uint64(time.Now().UnixMilli())<<16)
+	binary.BigEndian.PutUint64(id[:], uint64(millis)<<16)
 	if _, err := rand.Read(id[6:]); err != nil {
 		panic(err) // A repeated id would lose writes.
 	}

@@ -277,6 +277,7 @@ type attempts struct {
 	turns     map[string]int
 	count     int
 	settledAt time.Time
+	id        string
 
 	// Of the last attempt.
 	node        string
@@ -298,6 +299,13 @@ func (r *route) newAttempts(ctx context.Context, timeout time.Duration) *attempt
 func (a *attempts) send(ctx context.Context, req request) response {
 	a.route.discover(ctx, min(a.share, a.timeout/4))
 	a.route.probeDueNode(ctx, a.share, a.count > 0)
+	if req.needsID {
+		if a.id == "" {
+			// Nodes reject an old id, so their time counts if all of them are ahead. Discovery has told it by now.
+			a.id = newUUID(max(time.Now().UnixMilli(), a.route.nodes.slowestTime(a.route.now()).UnixMilli()))
+		}
+		req = req.withHeader("idempotency-key", a.id)
+	}
 	a.node = slices.MinFunc(a.route.nodes.order(), func(x, y string) int { return a.turns[x] - a.turns[y] })
 	result := a.exchange(ctx, req)
 	a.count++

@@ -279,3 +279,20 @@ def test_an_old_node_is_a_last_resort_only_in_its_own_cluster(language, name, cl
             return language.connect(tunnel.url).bucket(name).get("key").value == expected
 
         assert despite_stalls(reaches_expected)
+
+
+@pytest.mark.parametrize(("leads", "expected"), [((1, 1), 1), ((-1, -1), 0), ((0, 1), 0)])
+def test_an_id_has_the_time_of_the_nodes_if_all_are_ahead(language, leads, expected):
+    ids, began, day = [], int(time.time() * 1000), 24 * HOUR_MS
+
+    def respond(request):
+        request.response_headers["stator-time"] = began + leads[request.server is member] * day
+        if request.command == "GET":
+            return members("ours", member)
+        ids.append(request.headers["idempotency-key"])
+        return 504 if len(ids) == 1 else 200, 1
+
+    with MockNode(respond) as endpoint, MockNode(respond) as member:
+        language.connect(endpoint.url).counter("strong.counters", "key").add(1)
+    assert ids[0] == ids[1]
+    assert round((int(ids[0].replace("-", "")[:12], 16) - began) / day) == expected

@@ -17,7 +17,7 @@ import { decodeProperties, encodeProperties, type Properties, type PropertyChang
 import type { Queues } from "./queues.js";
 import { pause, percentEncode, type Query, type Route, target } from "./route.js";
 import { keyOf } from "./stream.js";
-import { conditions, idempotencyKey, isStrong, versionIn, versionOf } from "./strong.js";
+import { conditions, isStrong, versionIn, versionOf } from "./strong.js";
 import type { Headers, Request, Response } from "./transport.js";
 import { type Codec, encode, Entry, entryOf, type Format, json, type Merge, type Sibling } from "./values.js";
 
@@ -330,11 +330,10 @@ export class Bucket<T> {
     headers: Headers,
     body?: Request["body"],
   ): Promise<Response> {
-    if (isStrong(this.name)) headers = { ...headers, ...idempotencyKey() };
-    else context ??= (await this.#read(key)).headers["stator-context"];
+    if (!isStrong(this.name)) context ??= (await this.#read(key)).headers["stator-context"];
     if (context) headers = { ...headers, "stator-context": context };
     // Without a context, a second delete would remove values written since the first.
     const atMostOnce = method === "DELETE" && !isStrong(this.name) && !context;
-    return this.#route.send({ method, target: this.#target(key), headers, body, atMostOnce });
+    return this.#route.send({ method, target: this.#target(key), headers, body, atMostOnce, needsId: isStrong(this.name) });
   }
 }

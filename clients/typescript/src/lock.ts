@@ -3,7 +3,7 @@
 import { ttlOf } from "./duration.js";
 import { ConditionFailedError, LockHeldError, LockLostError } from "./errors.js";
 import { pause, type Route, target } from "./route.js";
-import { conditions, idempotencyKey, isStrong, versionOf } from "./strong.js";
+import { conditions, isStrong, versionOf } from "./strong.js";
 import type { Headers, Request, Response } from "./transport.js";
 
 const DEFAULT_TTL = 30;
@@ -113,7 +113,7 @@ export class Lock {
     const path = target("kv", this.#bucket, { key: this.#key, renew });
     const timeoutMs = Math.min(renew ? this.#ttlMs : Infinity, this.#route.timeoutMs);
     try {
-      return await this.#route.sendNow({ method, target: path, headers: { ...condition, ...idempotencyKey() } }, timeoutMs);
+      return await this.#route.sendNow({ method, target: path, headers: condition, needsId: true }, timeoutMs);
     } catch (error) {
       if (error instanceof ConditionFailedError) return undefined;
       throw error;

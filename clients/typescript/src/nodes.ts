@@ -120,6 +120,12 @@ export class Nodes {
     return this.#health.get(node)?.clockOffsetMs ?? this.#latestClockOffsetMs;
   }
 
+  /** The time on the slowest of the nodes' clocks, or 0 if none is known. */
+  slowestTime(now: number): number {
+    const offsets = [...this.#health.values()].flatMap(({ clockOffsetMs }) => clockOffsetMs ?? []);
+    return offsets.length > 0 ? now + Math.min(...offsets) : 0;
+  }
+
   /** The time until the budget allows a retry, or undefined if that is later than `maxWaitMs`. */
   reserveRetry(now: number, maxWaitMs: number): number | undefined {
     const refill = Math.max(0, now - this.#refilledAt) * RETRY_TOKENS_PER_MS;

@@ -12,8 +12,9 @@ import {
 import { Nodes } from "./nodes.js";
 import { Semaphore } from "./semaphore.js";
 import { type ClientOptions, endpoints } from "./settings.js";
+import { idempotencyKey } from "./strong.js";
 import { Timers } from "./timers.js";
-import { NoResponse, type Request, type Response, Transport } from "./transport.js";
+import { type Headers, NoResponse, type Request, type Response, Transport } from "./transport.js";
 import { wellFormed } from "./unicode.js";
 
 const DEFAULT_TIMEOUT_MS = 10_000;
@@ -111,8 +112,8 @@ export function isAnswer({ method }: Request, { status, headers }: Response): bo
 }
 
 /** Whether a delayed attempt could undo a write that follows the acknowledged retry. */
-function needsDeadline({ method, headers, atMostOnce, harmlessIfLate }: Request): boolean {
-  return method !== "GET" && !atMostOnce && !harmlessIfLate && !headers?.["idempotency-key"];
+function needsDeadline({ method, atMostOnce, harmlessIfLate, needsId }: Request): boolean {
+  return method !== "GET" && !atMostOnce && !harmlessIfLate && !needsId;
 }
 
 function identityOf({ body }: Response): { cluster?: string; ids: string[] } {
@@ -265,6 +266,7 @@ export class Attempts {
   /** A frozen node keeps its connections open, so one attempt gets only a share of the time. */
   #shareMs: number;
   #count = 0;
+  #id: Headers | undefined;
   #status: number | undefined;
   /** The deadline that the last attempt carried, if any. */
   #expiry: number | undefined;
@@ -282,6 +284,11 @@ export class Attempts {
     const turnsOf = (node: string): number => this.#turns.get(node) ?? 0;
     await this.#route.discover(this.#timeoutMs / 4);
     await this.#route.probeDueNode(this.#count > 0, this.#timeoutMs / 4);
+    if (request.needsId) {
+      // Nodes reject an old id, so their time counts if all of them are ahead. Discovery has told it by now.
+      this.#id ??= idempotencyKey(Math.max(Date.now(), this.#route.nodes.slowestTime(performance.now())));
+      request = { ...request, headers: { ...request.headers, ...this.#id } };
+    }
     this.node = this.#route.nodes.choose(turnsOf);
     const result = await this.#exchange(request);
     const wasSilent = result instanceof NoResponse && result.timedOut;

@@ -9,8 +9,8 @@ export function isStrong(bucket: string): boolean {
 }
 
 /** A UUID of version 7: the time, and the random bits of one of version 4. */
-export function idempotencyKey(): Headers {
-  const time = Date.now().toString(16).padStart(12, "0");
+export function idempotencyKey(nowMs: number): Headers {
+  const time = Math.floor(nowMs).toString(16).padStart(12, "0");
   return { "idempotency-key": `${time.slice(0, 8)}-${time.slice(8)}-7${randomUUID().slice(15)}` };
 }
 

@@ -24,6 +24,8 @@ export interface Request {
   atMostOnce?: boolean;
   /** Set for a tally, which has an id, and for a batch of reads. */
   harmlessIfLate?: boolean;
+  /** Set for a write of a strong key. All its attempts get the same idempotency key. */
+  needsId?: boolean;
   /** A shorter timeout for connecting, including the TLS handshake. */
   connectTimeoutMs?: number;
 }

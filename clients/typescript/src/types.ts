@@ -24,7 +24,7 @@ import { PrecisionError, RefusedError } from "./errors.js";
 import { PreciseNumber, stringify } from "./json.js";
 import { type Query, type Route, target } from "./route.js";
 import { Semaphore } from "./semaphore.js";
-import { idempotencyKey, isStrong } from "./strong.js";
+import { isStrong } from "./strong.js";
 
 /** Some members of a collection. */
 export interface Page<T> {
@@ -231,7 +231,7 @@ export class Counter extends Typed {
       return totalAfter(amount, await this.post({ add: amount }, { atMostOnce: true }));
     }
     const path = this.target({ add: String(amount) });
-    const { body } = await this.route.send({ method: "POST", target: path, headers: idempotencyKey() });
+    const { body } = await this.route.send({ method: "POST", target: path, needsId: true });
     return totalAfter(amount, decodeField(body));
   }
 

@@ -4,7 +4,7 @@ import time
 from contextlib import AbstractContextManager, nullcontext, suppress
 from itertools import count
 
-from ._objects import conditions, idempotency_key, is_strong, version_of
+from ._objects import conditions, is_strong, version_of
 from ._route import Request, Response, Route, Sleep, Steps, pause, target
 from .errors import ConditionFailedError, LockHeldError, LockLostError, StatorError
 
@@ -84,4 +84,4 @@ class LockSteps:
         self, method: str, headers: dict[str, str], timeout: float | None = None, **query: object
     ) -> Steps[Response]:
         path = target("kv", self._bucket, {"key": self._key, **query})
-        return self._route.send(Request(method, path, headers | idempotency_key()), timeout)
+        return self._route.send(Request(method, path, headers, needs_id=True), timeout)

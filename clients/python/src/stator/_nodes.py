@@ -114,6 +114,11 @@ class Nodes:
             health = self._health.get(node)
             return health.clock_offset if health and health.clock_offset is not None else self._latest_clock_offset
 
+    def slowest_clock_offset(self) -> float | None:
+        with self._mutex:
+            offsets = [health.clock_offset for health in self._health.values() if health.clock_offset is not None]
+        return min(offsets, default=None)
+
     def reserve_retry(self, now: float, max_wait: float) -> float | None:
         """The time until the budget allows a retry, or None if that is later than `max_wait`."""
         with self._mutex:

@@ -1,9 +1,7 @@
 """Reads and writes of plain and strong keys, without I/O."""
 
 import json
-import secrets
 import time
-import uuid
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
@@ -53,12 +51,6 @@ class Properties(Quorums, total=False):
 
 def is_strong(bucket: str) -> bool:
     return bucket.startswith("strong.")
-
-
-def idempotency_key() -> dict[str, str]:
-    millis = time.time_ns() // 1_000_000
-    uuid7 = millis << 80 | 7 << 76 | secrets.randbits(12) << 64 | 2 << 62 | secrets.randbits(62)
-    return {"idempotency-key": str(uuid.UUID(int=uuid7))}
 
 
 def conditions(version: int | None, fence: int | None = None) -> dict[str, str]:
@@ -286,12 +278,11 @@ class BucketSteps(Generic[T]):
     def _write(
         self, method: str, key: str, context: str | None, headers: dict[str, str], body: bytes
     ) -> Steps[Response]:
-        if is_strong(self.name):
-            headers = headers | idempotency_key()
-        elif context is None:
+        if context is None and not is_strong(self.name):
             context = (yield from self._read(key)).headers.get("stator-context")
         if context:
             headers = headers | {"stator-context": context}
         # Without a context, a second delete would remove values written since the first.
         repeatable = method == "PUT" or is_strong(self.name) or bool(context)
-        return (yield from self._route.send(Request(method, self._target(key), headers, body, repeatable)))
+        request = Request(method, self._target(key), headers, body, repeatable, needs_id=is_strong(self.name))
+        return (yield from self._route.send(request))

@@ -5,6 +5,7 @@ An operation is a generator: it yields `Send` and `Sleep`, and the sync or async
 
 import json
 import time
+import uuid
 from collections import Counter
 from collections.abc import Generator, Mapping
 from dataclasses import dataclass, field, replace
@@ -50,6 +51,8 @@ class Request:
     """Whether it may be sent again after an attempt with an unknown outcome."""
     harmless_if_late: bool = False
     """Set for a tally, which has an id, and for a batch of reads."""
+    needs_id: bool = False
+    """Set for a write of a strong key. All its attempts get the same idempotency key."""
 
     @property
     def is_write(self) -> bool:
@@ -58,7 +61,7 @@ class Request:
     @property
     def needs_deadline(self) -> bool:
         """Whether a delayed attempt could undo a write that follows the acknowledged retry."""
-        return self.is_write and self.repeatable and not self.harmless_if_late and "idempotency-key" not in self.headers
+        return self.is_write and self.repeatable and not self.harmless_if_late and not self.needs_id
 
 
 @dataclass(frozen=True)
@@ -191,6 +194,14 @@ class Route:
         millis = int(min((expiry + offset) * 1000, MAX_DEADLINE_MS))
         return replace(request, headers={**request.headers, "stator-deadline": str(millis)})
 
+    def idempotency_key(self) -> str:
+        """A UUID of version 7. Nodes reject an old one, so their time counts if all of them are ahead."""
+        now = time.time()
+        if (offset := self.nodes.slowest_clock_offset()) is not None:
+            now = max(now, time.monotonic() + offset)
+        bits = int(now * 1000) << 80 | 7 << 76 | RANDOM.getrandbits(12) << 64 | 2 << 62 | RANDOM.getrandbits(62)
+        return str(uuid.UUID(int=bits))
+
     def discover(self, timeout: float) -> Steps[None]:
         """Refreshes the list of members if that is due."""
         if (now := time.monotonic()) < self._next_discovery:
@@ -273,6 +284,7 @@ class Attempts:
         self._shortest = self._timeout / 10
         self._turns: Counter[str] = Counter()
         self._count = 0
+        self._id: str | None = None
         self._status: int | None = None
         # The deadline that the last attempt carried, if any.
         self._expiry: float | None = None
@@ -282,6 +294,10 @@ class Attempts:
         route = self._route
         yield from route.discover(self._timeout / 4)
         yield from route.probe_due_node(self._timeout / 4, is_retry=self._count > 0)
+        if request.needs_id:
+            # After discovery, which tells the nodes' time.
+            self._id = self._id or route.idempotency_key()
+            request = replace(request, headers={**request.headers, "idempotency-key": self._id})
         self.node = min(route.nodes.order(), key=self._turns.__getitem__)
         result = yield from self._exchange(request)
         self._count += 1

@@ -24,7 +24,7 @@ from ._documents import (
     unescape,
 )
 from ._duration import Duration, ttl_of
-from ._objects import idempotency_key, is_strong
+from ._objects import is_strong
 from ._route import Request, Route, Steps, target
 from .errors import RefusedError
 
@@ -161,7 +161,7 @@ class CounterSteps(TypedSteps):
         """Adds exactly once. Returns the total that one replica knows, which is exact only in a strong bucket."""
         _check_amount(amount)
         if is_strong(self._bucket):
-            return int((yield from self._route.send(Request("POST", self._target(add=amount), idempotency_key()))).body)
+            return int((yield from self._route.send(Request("POST", self._target(add=amount), needs_id=True))).body)
         try:
             send = partial(self._post, is_tally=True)
             return (yield from self._writers.add((self._bucket, self._key), amount, send)) or 0
