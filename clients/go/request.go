@@ -34,6 +34,8 @@ type request struct {
 	isHarmlessIfLate bool
 	// needsID is set for a write of a strong key. All its attempts get the same idempotency key.
 	needsID bool
+	// members is how many members of a collection it changes.
+	members int
 	// connectTimeout, if set, is a shorter timeout for connecting, including the TLS handshake.
 	connectTimeout time.Duration
 }

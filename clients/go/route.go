@@ -27,6 +27,8 @@ const (
 	maxSettling = 10 * time.Second
 	// The longest wait for a body that shows no progress, in timeouts.
 	maxUploadTimeouts = 6
+	// A large update gets a larger share of the timeout, since a retry would start over.
+	timePerMember = 10 * time.Millisecond
 )
 
 var membersRequest = request{method: http.MethodGet, target: "/v1/members"}
@@ -321,11 +323,12 @@ func (a *attempts) send(ctx context.Context, req request) response {
 
 func (a *attempts) exchange(ctx context.Context, req request) response {
 	upload := time.Duration(len(req.body)) * (time.Second / minUploadBytesPerSecond)
+	work := time.Duration(req.members) * timePerMember
 	share := a.share
 	if a.route.nodes.count() == 1 {
 		share = a.timeout
-	} else if upload/2 > share {
-		// A slow upload looks like a frozen node, and may take all the time. So rule that out first.
+	} else if (upload+work)/2 > share {
+		// A slow upload or update looks like a frozen node, and may take all the time. So rule that out first.
 		if lost := a.route.ask(ctx, a.node, membersRequest, a.limit(share)).lost; lost != nil {
 			return response{lost: &noResponse{cause: lost.cause, timedOut: lost.timedOut}}
 		}
@@ -335,7 +338,7 @@ func (a *attempts) exchange(ctx context.Context, req request) response {
 	if upload/maxUploadTimeouts > a.timeout {
 		overtime = maxUploadTimeouts * a.timeout
 	}
-	share, a.expiry = a.limit(share), time.Time{}
+	share, a.expiry = a.limit(max(share, work)), time.Time{}
 	timeout := max(share, share+overtime) // The sum may overflow.
 	if req.isUnrepeatable {
 		return a.exchangeOnce(ctx, req, timeout, overtime)

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"net/http"
+	"reflect"
 	"strconv"
 	"time"
 )
@@ -133,6 +134,11 @@ func (t typed) updateOnce(ctx context.Context, update map[string]any) ([]byte, e
 
 func (t typed) post(ctx context.Context, update map[string]any, req request) (_ []byte, err error) {
 	req.method, req.headers = http.MethodPost, headers{"content-type": "application/json"}
+	for _, part := range update {
+		if part := reflect.ValueOf(part); part.Kind() == reflect.Slice || part.Kind() == reflect.Map {
+			req.members += part.Len()
+		}
+	}
 	if req.body, err = encodeJSON(update); err != nil {
 		return nil, invalid("the update of %v can't be encoded: %v", t.object, err)
 	}

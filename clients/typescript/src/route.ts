@@ -32,6 +32,8 @@ const MIN_UPLOAD_BYTES_PER_MS = 16.384;
 const MAX_SETTLING_MS = 10_000;
 /** The longest wait for a body that shows no progress, in timeouts. */
 const MAX_UPLOAD_TIMEOUTS = 6;
+/** A large update gets a larger share of the timeout, since a retry would start over. */
+const MS_PER_MEMBER = 10;
 const MEMBERS: Request = { method: "GET", target: "/v1/members" };
 
 export type Query = Record<string, string | number | boolean | undefined>;
@@ -336,13 +338,15 @@ export class Attempts {
   }
 
   async #exchange(request: Request): Promise<Response | NoResponse> {
-    const shareMs = this.#route.nodes.size > 1 ? this.#shareMs : Infinity;
+    let shareMs = this.#route.nodes.size > 1 ? this.#shareMs : Infinity;
     const uploadMs = Buffer.byteLength(request.body ?? "") / MIN_UPLOAD_BYTES_PER_MS;
-    if (uploadMs > 2 * shareMs) {
-      // A slow upload looks like a frozen node, and may take all the time. So rule that out first.
+    const workMs = (request.members ?? 0) * MS_PER_MEMBER;
+    if (uploadMs + workMs > 2 * shareMs) {
+      // A slow upload or update looks like a frozen node, and may take all the time. So rule that out first.
       const probe = await this.#route.exchange(this.node, MEMBERS, this.#limit(shareMs));
       if (probe instanceof NoResponse) return new NoResponse(probe.message, false, probe.timedOut);
     }
+    shareMs = Math.max(shareMs, workMs);
     // Bytes in the socket's buffer show no progress, so an upload may outlast the timeout.
     const overtimeMs = Math.min(uploadMs, MAX_UPLOAD_TIMEOUTS * this.#timeoutMs);
     const timeoutMs = this.#limit(shareMs) + overtimeMs;

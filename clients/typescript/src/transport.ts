@@ -26,6 +26,8 @@ export interface Request {
   harmlessIfLate?: boolean;
   /** Set for a write of a strong key. All its attempts get the same idempotency key. */
   needsId?: boolean;
+  /** How many members of a collection it changes. */
+  members?: number;
   /** A shorter timeout for connecting, including the TLS handshake. */
   connectTimeoutMs?: number;
 }

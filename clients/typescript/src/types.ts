@@ -197,6 +197,7 @@ abstract class Typed {
       // Strong buckets promise atomic updates, and these have no id there.
       atMostOnce: atMostOnce || isStrong(this.bucket),
       harmlessIfLate: isTally,
+      members: Object.values(update).flatMap((part: object) => Object.keys(part)).length,
     });
     return decodeField(body);
   }

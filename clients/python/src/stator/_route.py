@@ -33,6 +33,8 @@ PROBE_ROUND_TRIPS = 4
 MAX_QUERY = 64_000
 MIN_UPLOAD_RATE = 16 << 10
 """Bytes a second. An attempt gets more time for its body, which may share a slow link with others."""
+TIME_PER_MEMBER = 0.01
+"""A large update gets a larger share of the timeout, since a retry would start over."""
 MAX_UPLOAD_TIMEOUTS = 6
 """The longest wait for a body that shows no progress, in timeouts."""
 MAX_SETTLING = 10.0
@@ -53,6 +55,8 @@ class Request:
     """Set for a tally, which has an id, and for a batch of reads."""
     needs_id: bool = False
     """Set for a write of a strong key. All its attempts get the same idempotency key."""
+    members: int = 0
+    """How many members of a collection it changes."""
 
     @property
     def is_write(self) -> bool:
@@ -312,13 +316,14 @@ class Attempts:
     def _exchange(self, request: Request) -> Steps[Response | NoResponse]:
         share = self._share if len(self._route.nodes) > 1 else float("inf")
         upload = len(request.body) / MIN_UPLOAD_RATE
-        # A slow upload looks like a frozen node, and may take all the time. So rule that out first.
-        if upload > 2 * share:
+        work = request.members * TIME_PER_MEMBER
+        # A slow upload or update looks like a frozen node, and may take all the time. So rule that out first.
+        if upload + work > 2 * share:
             probe = yield from self._route.exchange(self.node, MEMBERS, self._limit(share))
             if isinstance(probe, NoResponse):
                 return replace(probe, maybe_sent=False)
         # Bytes in the socket's buffer show no progress, so an upload may outlast the timeout.
-        share, overtime = self._limit(share), min(upload, MAX_UPLOAD_TIMEOUTS * self._timeout)
+        share, overtime = self._limit(max(share, work)), min(upload, MAX_UPLOAD_TIMEOUTS * self._timeout)
         timeout, self._expiry = share + overtime, None
         if not request.repeatable:
             # Once it is sent, there is no other attempt to save time for.

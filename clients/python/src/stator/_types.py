@@ -72,7 +72,7 @@ class Writers:
     def after_fork(self) -> None:
         self._idle, self._mutex = {}, threading.Lock()
 
-    def add(self, counter: tuple[object, ...], amount: int, send: Callable[[object], Steps[Any]]) -> Steps[Any]:
+    def add(self, counter: tuple[object, ...], amount: int, send: Callable[[Any], Steps[Any]]) -> Steps[Any]:
         now = time.time_ns() // 1_000_000
         with self._mutex:
             idle = self._idle.get(counter)
@@ -138,12 +138,13 @@ class TypedSteps:
     def _wrong_type(self, kind: str) -> RefusedError:
         return RefusedError(f"{self._bucket}/{self._key} is not a {kind}: use another key", code="wrong-type")
 
-    def _post(self, update: object, *, repeatable: bool = True, is_tally: bool = False) -> Steps[Any]:
+    def _post(self, update: Mapping[str, object], *, repeatable: bool = True, is_tally: bool = False) -> Steps[Any]:
         body = _json.dumps(update)
         # Strong buckets promise atomic updates, and these have no id there.
         repeatable = repeatable and not is_strong(self._bucket)
         headers = {"content-type": "application/json"}
-        request = Request("POST", self._target(), headers, body, repeatable, harmless_if_late=is_tally)
+        members = sum(len(part) for part in update.values() if isinstance(part, list | dict))
+        request = Request("POST", self._target(), headers, body, repeatable, harmless_if_late=is_tally, members=members)
         return convert(_json.loads((yield from self._route.send(request)).body), unescape)
 
 
