@@ -174,11 +174,18 @@ func (b *Bucket[T]) writeBatches(ctx context.Context, operations []*operation, o
 		for _, op := range operations {
 			keys = append(keys, op.key)
 		}
-		entries, err := b.GetEntries(ctx, keys)
-		if err != nil {
-			return err
+		// Holds the values of only one batch at a time.
+		contexts := make(map[string]string, len(keys))
+		for batch := range slices.Chunk(keys, maxBatchOperations) {
+			entries, err := b.GetEntries(ctx, batch)
+			if err != nil {
+				return err
+			}
+			for key, entry := range entries {
+				contexts[key] = entry.Context
+			}
 		}
-		options.contextOf = func(key string) string { return entries[key].Context }
+		options.contextOf = func(key string) string { return contexts[key] }
 	}
 	for _, op := range operations {
 		op.Context = options.contextOf(op.key)

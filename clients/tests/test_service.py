@@ -56,6 +56,8 @@ def test_a_batch_may_exceed_the_limit_of_a_request(db, name):
     bucket, keys = db.bucket(name), [f"{number:04}" for number in range(1001)]
     bucket.put_many(dict.fromkeys(keys, 1), contexts={})
     assert listed_keys(bucket) == keys
+    bucket.put_many(dict.fromkeys(keys, 2))
+    assert values(bucket.get_many(keys)) == {key: [2] for key in keys}
 
 
 @pytest.mark.parametrize("prefix", ["", "strong."])

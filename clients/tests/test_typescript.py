@@ -343,3 +343,16 @@ def test_closing_leaves_no_timers_or_sockets(run):
         for (const { reason } of await results) assert.ok(reason instanceof stator.ClosedError, reason);
         assert.equal(timers.size, 0);
     """)
+
+
+def test_the_results_of_a_batch_may_exceed_the_longest_string(run):
+    run("""
+        const [bucket, keys, value] = [db.bucket(name), [..."abcdefgh"], "x".repeat(100_000)];
+        await bucket.putMany(new Map(keys.map((key) => [key, value])));
+        // The real limit is 512 MiB.
+        const parse = JSON.parse;
+        JSON.parse = (text) => (text.length > 200_000 ? process.exit(1) : parse(text));
+        assert.equal((await bucket.getMany(keys)).get("h").value, value);
+        await bucket.deleteMany(keys);
+        assert.equal((await bucket.get("h")).value, undefined);
+    """)

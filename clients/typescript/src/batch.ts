@@ -2,6 +2,7 @@
 
 import { IndeterminateError, StatorError, UnavailableError } from "./errors.js";
 import { Attempts, encodeQuery, failure, isAnswer, type Query, type Route } from "./route.js";
+import { splitLines } from "./stream.js";
 import { NoResponse, type Request, type Response } from "./transport.js";
 import type { Sibling } from "./values.js";
 
@@ -30,6 +31,9 @@ export interface Item {
 
 export type Result = Item | StatorError;
 
+/** Selects what to keep of an item. */
+export type Keep = (item: Item) => Item;
+
 export function isTransient(result: unknown): boolean {
   return result instanceof UnavailableError || result instanceof IndeterminateError;
 }
@@ -39,7 +43,12 @@ export function notSent(): UnavailableError {
 }
 
 /** The result for each key. The operations must be all reads or all writes. */
-export async function execute(route: Route, query: Query, operations: Map<string, Operation>): Promise<Map<string, Result>> {
+export async function execute(
+  route: Route,
+  query: Query,
+  operations: Map<string, Operation>,
+  keep: Keep = decodeValues,
+): Promise<Map<string, Result>> {
   const results = new Map<string, Result>();
   let hasFailed = false;
   route.transport.checkOpen();
@@ -47,7 +56,7 @@ export async function execute(route: Route, query: Query, operations: Map<string
     // Each further chunk would take another whole timeout.
     const done: Map<string, Result> = hasFailed
       ? new Map([...chunk.keys()].map((key) => [key, notSent()]))
-      : await route.inFlight.run(() => executeChunk(route, query, chunk));
+      : await route.inFlight.run(() => executeChunk(route, query, chunk, keep));
     hasFailed = [...done.values()].some(isTransient);
     for (const [key, result] of done) results.set(key, result);
   }
@@ -69,21 +78,31 @@ function* chunks(operations: Map<string, Operation>): Generator<Map<string, Oper
 }
 
 /** Sends again only the operations that have failed, by the rules for a single request. */
-async function executeChunk(route: Route, query: Query, pending: Map<string, Operation>): Promise<Map<string, Result>> {
+async function executeChunk(
+  route: Route,
+  query: Query,
+  pending: Map<string, Operation>,
+  keep: Keep,
+): Promise<Map<string, Result>> {
   const isWrite = [...pending.values()].some(({ op }) => op !== "get");
   const target = `/v1/batch?${encodeQuery({ ...query, region_confirms: isWrite ? route.regionConfirms : undefined })}`;
   const attempts = new Attempts(route);
   const results = new Map<string, Result>();
   do {
+    const received: Item[] = [];
     const request: Request = {
       method: "POST",
       target,
-      headers: { "content-type": "application/json" },
+      // All results together may exceed the longest string.
+      headers: { "content-type": "application/json", accept: "application/x-ndjson" },
       body: JSON.stringify([...pending.values()]),
       atMostOnce: ![...pending.values()].some(isRepeatable),
       harmlessIfLate: !isWrite,
+      async receive(body) {
+        for await (const line of splitLines(body)) received.push(...itemsIn(line).map(keep));
+      },
     };
-    const items = itemsOf(request, await attempts.send(request), pending.size);
+    const items = itemsOf(request, await attempts.send(request), received, pending.size);
     let hasFailed = false;
     for (const [index, [key, operation]] of [...pending].entries()) {
       const { node } = attempts;
@@ -108,16 +127,28 @@ function isRepeatable({ op, context }: Operation): boolean {
   return op !== "delete" || Boolean(context);
 }
 
-/** One item for each operation, or the failure of the whole request. */
-function itemsOf(request: Request, response: Response | NoResponse, count: number): Item[] | Response | NoResponse {
-  if (response instanceof NoResponse || !isAnswer(request, response)) return response;
-  try {
-    const { results } = JSON.parse(response.body.toString()) as { results: Item[] };
-    if (results.length === count) return results;
-  } catch {
-    // A proxy may turn a cut connection into a proper end.
+/** Buffers don't count against the limit of the heap, as strings do. */
+function decodeValues(item: Item): Item {
+  for (const sibling of item.object ? [item.object] : (item.siblings ?? [])) {
+    if (typeof sibling.value === "string") sibling.value = Buffer.from(sibling.value, "base64");
   }
-  return new NoResponse("the response has ended early");
+  return item;
+}
+
+function itemsIn(line: Buffer): Item[] {
+  try {
+    // If a proxy drops the Accept header, one line has all results.
+    const document = JSON.parse(line.toString()) as Item | { results: Item[] };
+    return "status" in document ? [document] : [...document.results];
+  } catch {
+    return []; // A proxy may turn a cut connection into a proper end.
+  }
+}
+
+/** One item for each operation, or the failure of the whole request. */
+function itemsOf(request: Request, response: Response | NoResponse, items: Item[], count: number): Item[] | Response | NoResponse {
+  if (response instanceof NoResponse || !isAnswer(request, response)) return response;
+  return items.length === count ? items : new NoResponse("the response has ended early");
 }
 
 function resultOf(node: string, item: Item, isWrite: boolean): Result {

@@ -1,6 +1,6 @@
 // Reads and writes of plain and strong keys.
 
-import { execute, isTransient, notSent, type Operation } from "./batch.js";
+import { execute, isTransient, type Keep, notSent, type Operation } from "./batch.js";
 import { Assembly, entriesOf, type ExactField, type Kind, kindOf } from "./documents.js";
 import { ttlOf, type TtlOptions } from "./duration.js";
 import { BatchError, ConditionFailedError, RefusedError, StatorError } from "./errors.js";
@@ -278,7 +278,12 @@ export class Bucket<T> {
   async #writeMany(operations: Map<string, Operation>, { contexts }: DeleteManyOptions): Promise<void> {
     const known = new Map(entriesOf(contexts ?? {}));
     if (!contexts && !isStrong(this.name)) {
-      for (const [key, { context }] of await this.getMany(operations.keys())) known.set(key, context);
+      const reads = new Map([...operations.keys()].map((key) => [key, this.#operation("get", key)]));
+      const withoutValues: Keep = ({ status, context, problem }) => ({ status, context, problem });
+      for (const [key, result] of await execute(this.#route, this.#quorums, reads, withoutValues)) {
+        if (result instanceof StatorError) throw result;
+        known.set(key, result.context ?? "");
+      }
     }
     for (const [key, operation] of operations) operation.context = known.get(key) || undefined;
     const results = isStrong(this.name)

@@ -38,22 +38,29 @@ function parseLine(body: Buffer): { event?: string; status?: number } {
   }
 }
 
-async function* lines<L>(chunks: AsyncIterable<Buffer>): AsyncGenerator<L> {
+/** Each line with its end, which the last one may lack. */
+export async function* splitLines(chunks: AsyncIterable<Buffer>): AsyncGenerator<Buffer> {
   let partial: Buffer[] = [];
   for await (let chunk of chunks) {
     for (let end = chunk.indexOf(10); end >= 0; end = chunk.indexOf(10)) {
-      const body = Buffer.concat([...partial, chunk.subarray(0, end)]);
+      yield Buffer.concat([...partial, chunk.subarray(0, end + 1)]);
       [partial, chunk] = [[], chunk.subarray(end + 1)];
-      if (body.length === 0) continue;
-      const line = parseLine(body);
-      if (line.event === "error" || "detail" in line) {
-        throw new Interruption({ status: line.status ?? 503, headers: {}, body });
-      }
-      yield line as L;
     }
-    partial.push(chunk);
+    if (chunk.length > 0) partial.push(chunk);
   }
-  if (partial.some(({ length }) => length > 0)) throw new NoResponse("the response has ended within a line");
+  if (partial.length > 0) yield Buffer.concat(partial);
+}
+
+async function* lines<L>(chunks: AsyncIterable<Buffer>): AsyncGenerator<L> {
+  for await (const body of splitLines(chunks)) {
+    if (body.at(-1) !== 10) throw new NoResponse("the response has ended within a line");
+    if (body.length === 1) continue;
+    const line = parseLine(body);
+    if (line.event === "error" || "detail" in line) {
+      throw new Interruption({ status: line.status ?? 503, headers: {}, body });
+    }
+    yield line as L;
+  }
 }
 
 /** Moves on to the next node after a failure, unless that won't help or nothing has helped for the client's timeout. */

@@ -30,6 +30,8 @@ export interface Request {
   members?: number;
   /** A shorter timeout for connecting, including the TLS handshake. */
   connectTimeoutMs?: number;
+  /** Consumes the body of a 200 as it arrives. */
+  receive?: (chunks: AsyncIterable<Buffer>) => Promise<void>;
 }
 
 export interface Response {
@@ -184,7 +186,8 @@ export class Transport {
     const headers = incoming.headers as Partial<Headers>;
     async function read(): Promise<Response> {
       const body = [];
-      for await (const chunk of chunks) body.push(chunk);
+      if (status === 200 && request.receive) await request.receive(chunks);
+      else for await (const chunk of chunks) body.push(chunk);
       return { status, headers, body: Buffer.concat(body) };
     }
     return { status, headers, chunks, read };

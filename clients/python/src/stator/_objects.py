@@ -241,6 +241,14 @@ class BucketSteps(Generic[T]):
         self._target(key)  # Refuses the same names as a single request.
         return {"op": name, "bucket": quote(self.name, safe=""), "key": quote(key, safe="", errors="surrogateescape")}
 
+    def _read_contexts(self, keys: list[str]) -> Steps[dict[str, str]]:
+        """Holds the values of only one batch at a time."""
+        contexts: dict[str, str] = {}
+        for start in range(0, len(keys), _batch.MAX_BATCH_OPERATIONS):
+            batch = keys[start : start + _batch.MAX_BATCH_OPERATIONS]
+            contexts |= {key: entry.context for key, entry in (yield from self._get_many(batch)).items()}
+        return contexts
+
     def _write_many(
         self, name: str, bodies: dict[str, bytes], contexts: Mapping[str, str] | None, members: Mapping[str, object]
     ) -> Steps[None]:
@@ -249,7 +257,7 @@ class BucketSteps(Generic[T]):
             results = yield from self._write_singly(name.upper(), bodies, contexts or {}, members)
         else:
             if contexts is None:
-                contexts = {key: entry.context for key, entry in (yield from self._get_many(bodies)).items()}
+                contexts = yield from self._read_contexts([*bodies])
             for key, operation in operations.items():
                 operation |= {"value": b64encode(bodies[key]).decode()} if name == "put" else {}
                 operation |= {"context": contexts[key]} if contexts.get(key) else {}
