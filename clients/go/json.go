@@ -158,37 +158,42 @@ func checkLosslessJSON(document []byte, value any) error {
 
 // findLoss lets a type format text, such as a time, in its own way, and omit empty fields.
 func findLoss(before, after any) error {
+	if reflect.TypeOf(before) != reflect.TypeOf(after) {
+		from, _ := encodeJSON(before) // Both were decoded from JSON.
+		to, _ := encodeJSON(after)
+		return fmt.Errorf("%.40s would become %.40s", from, to)
+	}
 	switch before := before.(type) {
-	case nil:
-		if after != nil {
-			return fmt.Errorf("null would become %v", after)
-		}
 	case string:
 		// Such as an id in a field with the option ",string".
-		if after, ok := after.(string); ok && isNumber(before) && isNumber(after) {
+		if after := after.(string); isNumber(before) && isNumber(after) {
 			return findLoss(json.Number(before), json.Number(after))
 		}
 	case json.Number:
-		if after, ok := after.(json.Number); ok && parseDecimal(before) != parseDecimal(after) {
+		if after := after.(json.Number); parseDecimal(before) != parseDecimal(after) {
 			return fmt.Errorf("%s would become %s", before, after)
 		}
 	case []any:
-		after, ok := after.([]any)
-		if ok && len(after) < len(before) {
-			return fmt.Errorf("a list of %d would be cut to %d", len(before), len(after))
+		after := after.([]any)
+		if len(after) != len(before) {
+			return fmt.Errorf("a list of %d would become one of %d", len(before), len(after))
 		}
-		for i := range min(len(before), len(after)) {
+		for i := range before {
 			if err := findLoss(before[i], after[i]); err != nil {
 				return err
 			}
 		}
 	case map[string]any:
-		after, _ := after.(map[string]any)
+		after := after.(map[string]any)
 		for name, field := range before {
-			if _, ok := after[name]; !ok && !isEmptyJSON(field) {
+			kept, ok := after[name]
+			if !ok && isEmptyJSON(field) {
+				continue
+			}
+			if !ok {
 				return fmt.Errorf("the field %q would be dropped or renamed", name)
 			}
-			if err := findLoss(field, after[name]); err != nil {
+			if err := findLoss(field, kept); err != nil {
 				return err
 			}
 		}

@@ -60,6 +60,8 @@ func TestLossIsNoticed(t *testing.T) {
 		Lines []struct{ Rate float32 }
 		ID    float64 `json:",string"`
 		Names map[int]string
+		RGB   []uint8
+		Code  json.Number
 	}
 	for document, isLossless := range map[string]bool{
 		`{"Price":1.50,"Note":"","At":"2030-01-01T00:00:00.000Z"}`: true,
@@ -72,6 +74,10 @@ func TestLossIsNoticed(t *testing.T) {
 		`{"ID":"12345678901234567891"}`:          false,
 		`{"Names":{"1":"a","01":"b"}}`:           false,
 		`{"Pair":[1,2,3]}`:                       false,
+		`{"RGB":"AQID","Code":12}`:               true,
+		`{"RGB":[1,2,3]}`:                        false,
+		`{"Code":"12"}`:                          false,
+		`{"Pair":[1]}`:                           false,
 		`{"Paid":false}`:                         false,
 		`{"Lines":[{"Rate":0.123456789}]}`:       false,
 		`{"Lines":[{"Tax":1}]}`:                  false,

@@ -356,3 +356,17 @@ def test_the_results_of_a_batch_may_exceed_the_longest_string(run):
         await bucket.deleteMany(keys);
         assert.equal((await bucket.get("h")).value, undefined);
     """)
+
+
+def test_the_to_json_of_bigints_applies_only_to_json_values(run):
+    run("""
+        BigInt.prototype.toJSON = function () { return this.toString(); };
+        await db.bucket(name).put("key", { id: 42n });
+        assert.deepEqual((await db.bucket(name).get("key")).value, { id: "42" });
+        for (const bucket of [name, `strong.${name}`]) {
+          const map = db.map(bucket, "map");
+          await map.set({ small: 1n, large: 2 ** 60 });
+          assert.deepEqual([await db.counter(bucket, "counter").add(2), await map.add("small", 2n)], [2, 3n]);
+          assert.deepEqual(await map.get(), { small: 3, large: 2 ** 60 });
+        }
+    """)

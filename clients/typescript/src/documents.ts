@@ -1,7 +1,7 @@
 // Typed values as JSON, and collections that arrive in pages.
 
 import { PrecisionError } from "./errors.js";
-import { decimalOf, parse, PreciseNumber, printsAs, tagOf } from "./json.js";
+import { asNumber, decimalOf, parse, PreciseNumber, printsAs, tagOf } from "./json.js";
 import { wellFormed } from "./unicode.js";
 import type { Sibling } from "./values.js";
 
@@ -69,13 +69,13 @@ export function convertFields<F>(fields: Record<string, ExactField>, convert: (f
 }
 
 /** For a counter, which would drop further decimals. */
-export function encodeNumber(number: number | PreciseNumber): number | bigint | PreciseNumber {
+export function encodeNumber(number: number | PreciseNumber): number | PreciseNumber {
   if (!Number.isFinite(number.valueOf()) || decimalOf(String(number)).exponent < -MAX_DECIMALS) {
     const advice = "round it, or store it as text";
     throw new TypeError(`${String(number)} is not a number with at most ${MAX_DECIMALS} decimals: ${advice}`);
   }
   // The shortest text of a large double isn't its exact value.
-  return typeof number === "number" && Math.abs(number) > Number.MAX_SAFE_INTEGER ? BigInt(number) : number;
+  return typeof number === "number" && Math.abs(number) > Number.MAX_SAFE_INTEGER ? asNumber(BigInt(number)) : number;
 }
 
 /** The entries of a `Map` or of an object. */
@@ -99,7 +99,8 @@ function nonEmpty<T>(members: T[]): T[] {
 /** Refuses any value that would be read back as another. */
 export function encodeField(value: unknown): unknown {
   if (typeof value === "string") return escape(value);
-  if (typeof value === "boolean" || typeof value === "bigint") return value;
+  if (typeof value === "boolean") return value;
+  if (typeof value === "bigint") return asNumber(value);
   if (typeof value === "number" || value instanceof PreciseNumber) return encodeNumber(value);
   const tag = tagOf(value);
   if (tag === "Object" || tag === "Map") {

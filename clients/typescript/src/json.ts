@@ -112,7 +112,8 @@ function writeObject(object: object, name: string, ancestors: Set<object>): stri
 }
 
 function write(value: unknown, name: string, ancestors: Set<object>): string | undefined {
-  if (typeof value === "object" && value && "toJSON" in value && typeof value.toJSON === "function") {
+  const mayConvert = typeof value === "object" || typeof value === "bigint";
+  if (mayConvert && typeof (value as { toJSON?: unknown } | null)?.toJSON === "function") {
     if (types.isDate(value) && Number.isNaN(value.getTime())) throw refusal("an invalid Date", name, "use null");
     value = (value as { toJSON(name: string): unknown }).toJSON(name);
   }
@@ -138,6 +139,11 @@ function write(value: unknown, name: string, ancestors: Set<object>): string | u
     default:
       throw refusal(`a ${typeof value}`, name, "leave it out");
   }
+}
+
+/** For the protocol's own numbers, which an application's `BigInt.prototype.toJSON` must not change. */
+export function asNumber(integer: number | bigint): PreciseNumber {
+  return new PreciseNumber(String(integer));
 }
 
 /** Like `JSON.stringify`, but writes bigints, and throws where that would lose a value. */

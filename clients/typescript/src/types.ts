@@ -21,7 +21,7 @@ import {
 } from "./documents.js";
 import { ttlOf } from "./duration.js";
 import { PrecisionError, RefusedError } from "./errors.js";
-import { PreciseNumber, stringify } from "./json.js";
+import { asNumber, PreciseNumber, stringify } from "./json.js";
 import { type Query, type Route, target } from "./route.js";
 import { Semaphore } from "./semaphore.js";
 import { isStrong } from "./strong.js";
@@ -100,6 +100,10 @@ function firstTally(amount: bigint): Tally {
   return { writer: randomUUID(), sequence: 1, total: amount, since: Date.now() };
 }
 
+function updateOf(tally: Tally): object {
+  return { tally: { ...tally, total: asNumber(tally.total) } };
+}
+
 /** The last acknowledged tallies of a client, by counter. Each is used by one increment at a time. */
 export class Writers {
   readonly #idle = new Map<string, Tally[]>();
@@ -113,12 +117,12 @@ export class Writers {
       const isUsable = last && now - last.since <= MAX_WRITER_IDLE_MS && Number.isSafeInteger(Number(last.total + amount));
       let tally = isUsable ? { ...last, sequence: last.sequence + 1, total: last.total + amount } : firstTally(amount);
       // After an error the total is in doubt, so the writer is dropped.
-      const result = await send({ tally }).catch((error: unknown) => {
+      const result = await send(updateOf(tally)).catch((error: unknown) => {
         if (!(isUsable && error instanceof RefusedError && error.code === "typed-invalid")) throw error;
         // A drop or a restore has ended this writer. Nothing was written, so a new one can't count twice.
         tally = firstTally(amount);
         now = tally.since;
-        return send({ tally });
+        return send(updateOf(tally));
       });
       const idle = this.#idle.get(counter) ?? [];
       this.#idle.delete(counter);
@@ -229,7 +233,7 @@ export class Counter extends Typed {
         // Each failed increment has used up an id.
         if (!(error instanceof RefusedError && error.code === "too-many-entries")) throw error;
       }
-      return totalAfter(amount, await this.post({ add: amount }, { atMostOnce: true }));
+      return totalAfter(amount, await this.post({ add: asNumber(amount) }, { atMostOnce: true }));
     }
     const path = this.target({ add: String(amount) });
     const { body } = await this.route.send({ method: "POST", target: path, needsId: true });
@@ -325,12 +329,12 @@ export class StatorMap<F = Field> extends Typed {
     if (!isStrong(this.bucket)) {
       try {
         // A deleted or expired map forgets its ids, so a running tally would bring its old total back.
-        return await send({ tally: firstTally(BigInt(amount)) });
+        return await send(updateOf(firstTally(BigInt(amount))));
       } catch (error) {
         if (!(error instanceof RefusedError && error.code === "too-many-entries")) throw error;
       }
     }
-    return send({ add: amount });
+    return send({ add: asNumber(amount) });
   }
 
   async #update(updates: [string, object | null][]): Promise<void> {
