@@ -370,3 +370,11 @@ def test_the_to_json_of_bigints_applies_only_to_json_values(run):
           assert.deepEqual(await map.get(), { small: 3, large: 2 ** 60 });
         }
     """)
+
+
+def test_the_largest_timeout_overflows_no_timer(run):
+    run("""
+        process.on("warning", ({ name }) => assert.notEqual(name, "TimeoutOverflowWarning"));
+        performance.now = () => 0;
+        await connect({ timeoutMs: 2 ** 31 - 1, discover: false }).set(`strong.${name}`, "set").add("x".repeat(1000));
+    """)

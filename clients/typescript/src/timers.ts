@@ -1,6 +1,7 @@
 // The waits of a client, all of which end when it is closed.
 
-const MAX_DELAY_MS = 2 ** 31 - 1;
+/** A longer timer fires at once. */
+export const MAX_DELAY_MS = 2 ** 31 - 1;
 
 export interface SleepOptions {
   signal?: AbortSignal;

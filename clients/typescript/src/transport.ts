@@ -6,6 +6,7 @@ import type { Socket } from "node:net";
 
 import { ClosedError } from "./errors.js";
 import { type ClientOptions, credentials, secureContext } from "./settings.js";
+import { MAX_DELAY_MS } from "./timers.js";
 
 /** Nodes close a connection after 60 s. */
 const MAX_IDLE_MS = 20_000;
@@ -138,7 +139,7 @@ export class Transport {
       timer = setTimeout(() => {
         // If the event loop was blocked, the response may be there already.
         expiry = setImmediate(timeOut);
-      }, timeoutMs);
+      }, Math.min(timeoutMs, MAX_DELAY_MS));
       try {
         return await waiting;
       } catch (error) {
@@ -177,7 +178,8 @@ export class Transport {
         upload(outgoing, request.body, () => timer?.refresh());
       });
     });
-    const connectTimer = request.connectTimeoutMs ? setTimeout(requireConnection, request.connectTimeoutMs) : undefined;
+    const connectMs = Math.min(request.connectTimeoutMs ?? 0, MAX_DELAY_MS);
+    const connectTimer = connectMs ? setTimeout(requireConnection, connectMs) : undefined;
     const incoming = await timed(head).finally(() => {
       clearTimeout(connectTimer);
     });
