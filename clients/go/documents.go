@@ -16,7 +16,6 @@ import (
 )
 
 const (
-	maxDecimals  = 18
 	escapePrefix = "base64:"
 	// A map's field may be a map, whose fields can't be collections.
 	maxFieldDepth = 1
@@ -79,16 +78,16 @@ func convertAll(names []string, convert func(string) string) []string {
 	return converted
 }
 
-// encodeNumber is for a counter, which would drop further decimals.
+// encodeNumber is for a counter, which keeps 18 decimals.
 func encodeNumber(text string) (json.Number, error) {
 	number := json.Number(text)
-	if _, err := json.Marshal(number); err != nil || text == "" || parseDecimal(number).exponent < -maxDecimals {
-		return "", invalid("%s is not a number with at most %d decimals: round it, or store it as text", text, maxDecimals)
+	if _, err := json.Marshal(number); err != nil || text == "" {
+		return "", invalid("%s is not a finite number: store it as text", text)
 	}
 	return number, nil
 }
 
-// encodeField refuses any value that would be read back as another.
+// encodeField refuses a value for which a map has no type.
 func encodeField(field any, depth int) (any, error) {
 	if number, ok := field.(json.Number); ok {
 		return encodeNumber(string(number))
@@ -113,8 +112,6 @@ func encodeField(field any, depth int) (any, error) {
 		return nil, invalid("a field can't hold a %T: convert it to a string, a number, a []string or a map", field)
 	case depth >= maxFieldDepth:
 		return nil, invalid("a map within a map can't contain sets or maps: store that part as JSON text")
-	case value.Len() == 0:
-		return nil, invalid("an empty set or map doesn't exist: remove the field instead")
 	case !isMap:
 		return encodeSetField(value)
 	}
@@ -135,10 +132,7 @@ func encodeSetField(slice reflect.Value) ([]string, error) {
 		if member.Kind() != reflect.String || member.Type() == reflect.TypeFor[json.Number]() {
 			return nil, invalid("a slice in a map is a set of strings: convert its members, or store it as JSON text")
 		}
-		if members[i] = member.String(); i > 0 && members[i-1] >= members[i] {
-			const advice = "use slices.Sort and slices.Compact, or store it as JSON text"
-			return nil, invalid("a slice in a map is a set, without order or duplicates: %s", advice)
-		}
+		members[i] = member.String()
 	}
 	return convertAll(members, escape), nil
 }

@@ -131,13 +131,11 @@ def test_an_update_keeps_the_numbers_that_it_does_not_touch(node, db, name):
     assert "0.12345678901234567890123" in node.cli("get", name, "price")
 
 
-@pytest.mark.parametrize("value", [["b", "a"], ["a", "a"], [], {}, {"zip": {}}, 1e-30])
-def test_a_map_refuses_a_value_that_it_would_change(db, name, value):
+def test_a_map_stores_lists_as_sets_and_numbers_with_18_decimals(db, name):
     fields = db.map(name, "map")
-    fields.set({"field": "kept"})
-    with pytest.raises(ValueError):
-        fields.set({"field": value})
-    assert fields.get() == {"field": "kept"}
+    fields.set({"list": "old", "dict": "old"})
+    fields.set({"tags": ["b", "a", "b"], "rate": 1 / 3000, "tiny": 1e-30, "list": [], "dict": {}})
+    assert fields.get() == {"tags": ["a", "b"], "rate": 0.000333333333333333, "tiny": 0}
 
 
 def test_updates_of_one_key_take_turns(proxy, proxied, name):

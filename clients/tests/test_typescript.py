@@ -161,7 +161,7 @@ def test_a_map_keeps_a_field_or_refuses_it(run):
         const rate = new stator.PreciseNumber("1.123456789012345678");
         const kept = { ["__proto__"]: { ["__proto__"]: "a" }, id: 2n ** 62n + 1n, rate, tiny: 1e-18 };
         await map.set({ ...kept, tags: new Set(["b", "a"]), large: 2 ** 60, list: ["\uffff", "\u{10000}"] });
-        for (const id of [new Date(), NaN, Infinity, null, undefined, new Set(), [1], Buffer.of(1), 1.5e-18]) {
+        for (const id of [new Date(), NaN, Infinity, null, undefined, [1], Buffer.of(1)]) {
           await assert.rejects(map.set({ id }), TypeError);
         }
         const expected = { ...kept, tags: ["a", "b"], large: 2n ** 60n, list: ["\uffff", "\u{10000}"] };
@@ -377,4 +377,19 @@ def test_the_largest_timeout_overflows_no_timer(run):
         process.on("warning", ({ name }) => assert.notEqual(name, "TimeoutOverflowWarning"));
         performance.now = () => 0;
         await connect({ timeoutMs: 2 ** 31 - 1, discover: false }).set(`strong.${name}`, "set").add("x".repeat(1000));
+    """)
+
+
+def test_arguments_of_the_released_client_are_accepted(run):
+    run("""
+        const [bucket, scores] = [db.bucket(name), db.sortedSet(name, "scores")];
+        await bucket.put("key", 1, { ttl: "1h" });
+        assert.ok((await bucket.get("key")).expires);
+        await scores.set({ ann: 5n });
+        assert.equal(await scores.score("ann"), 5);
+        for (const ttl of ["1h", "never"]) {
+          await scores.expire(ttl);
+          assert.equal((await bucket.get("scores")).expires === undefined, ttl === "never");
+        }
+        await assert.rejects(db.lock(`strong.${name}`, "lock", { ttl: "1h" }), TypeError);
     """)

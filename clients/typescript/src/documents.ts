@@ -1,7 +1,7 @@
 // Typed values as JSON, and collections that arrive in pages.
 
 import { PrecisionError } from "./errors.js";
-import { asNumber, decimalOf, parse, PreciseNumber, printsAs, tagOf } from "./json.js";
+import { asNumber, parse, PreciseNumber, printsAs, tagOf } from "./json.js";
 import { wellFormed } from "./unicode.js";
 import type { Sibling } from "./values.js";
 
@@ -20,7 +20,6 @@ export interface Current {
   paged?: Kind;
 }
 
-const MAX_DECIMALS = 18;
 const ESCAPE = "base64:";
 const RESERVED = ["$min", "$max", "$distinct", "$sketch", "$scores"];
 const BRACKETS = { set: ["[", "]"], "sorted set": ['{"$scores":{', "}}"], map: ["{", "}"] } as const;
@@ -68,12 +67,9 @@ export function convertFields<F>(fields: Record<string, ExactField>, convert: (f
   return Object.fromEntries(Object.entries(fields).map(([name, field]) => [name, convert(field)]));
 }
 
-/** For a counter, which would drop further decimals. */
+/** For a counter, which keeps 18 decimals. */
 export function encodeNumber(number: number | PreciseNumber): number | PreciseNumber {
-  if (!Number.isFinite(number.valueOf()) || decimalOf(String(number)).exponent < -MAX_DECIMALS) {
-    const advice = "round it, or store it as text";
-    throw new TypeError(`${String(number)} is not a number with at most ${MAX_DECIMALS} decimals: ${advice}`);
-  }
+  if (!Number.isFinite(number.valueOf())) throw new TypeError(`${String(number)} is not a finite number: store it as text`);
   // The shortest text of a large double isn't its exact value.
   return typeof number === "number" && Math.abs(number) > Number.MAX_SAFE_INTEGER ? asNumber(BigInt(number)) : number;
 }
@@ -86,17 +82,7 @@ export function entriesOf<T>(members: Readonly<Record<string, T>> | ReadonlyMap<
   throw new TypeError(`a value of type ${tag} has no named members: pass an object or a Map`);
 }
 
-function isSortedSet(members: string[]): boolean {
-  const bytes = members.map(bytesOf);
-  return bytes.every((member, index) => index === 0 || member.compare(bytes[index - 1] as Buffer) > 0);
-}
-
-function nonEmpty<T>(members: T[]): T[] {
-  if (members.length === 0) throw new TypeError("an empty set or map doesn't exist: remove the field instead");
-  return members;
-}
-
-/** Refuses any value that would be read back as another. */
+/** Refuses a value for which a map has no type. */
 export function encodeField(value: unknown): unknown {
   if (typeof value === "string") return escape(value);
   if (typeof value === "boolean") return value;
@@ -105,23 +91,17 @@ export function encodeField(value: unknown): unknown {
   const tag = tagOf(value);
   if (tag === "Object" || tag === "Map") {
     const fields = entriesOf(value as Record<string, unknown>).filter(([, field]) => field !== undefined);
-    return Object.fromEntries(nonEmpty(fields).map(([name, field]) => [escape(name), encodeField(field)]));
+    return Object.fromEntries(fields.map(([name, field]) => [escape(name), encodeField(field)]));
   }
   if (tag !== "Array" && tag !== "Set") {
     throw new TypeError(`a field can't hold a value of type ${tag}: convert it to a string, a number, a Set or an object`);
   }
-  const members = nonEmpty(Array.from(value as Iterable<unknown>, escape));
-  if (tag === "Array" && !isSortedSet(members)) {
-    throw new TypeError("a list in a map is a set, without order or duplicates: pass a Set, or store it as JSON text");
-  }
-  return members;
+  return Array.from(value as Iterable<unknown>, escape);
 }
 
 /** JSON has no number for an infinite score. */
 export function writeScore(score: number): number | string {
-  if (Number.isNaN(score) || typeof score === "bigint" || typeof score === "object") {
-    throw new TypeError(`${String(score)} can't be a score: use a number that a float holds exactly`);
-  }
+  if (Number.isNaN(score)) throw new TypeError("NaN can't be a score: use a number");
   return Number.isFinite(score) ? score : String(score).replace("Infinity", "inf");
 }
 

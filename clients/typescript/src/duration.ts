@@ -11,7 +11,8 @@ export interface TtlOptions {
 export function ttlOf({ ttl, ttlMs }: TtlOptions): number | undefined {
   if (ttl !== undefined && ttlMs !== undefined) throw new TypeError("pass either ttl or ttlMs, not both");
   const exact = ttlMs === undefined ? ttl : ttlMs / 1000;
-  if (exact === undefined) return undefined;
+  // Nodes also take text, such as "1h", which plain JavaScript may pass.
+  if (typeof exact !== "number") return exact;
   const seconds = Math.ceil(exact);
   if (!Number.isFinite(seconds)) throw new TypeError(`${exact} can't be a time to live: use a positive number`);
   return seconds;

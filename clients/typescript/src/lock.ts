@@ -40,7 +40,9 @@ export class Lock {
   static async acquire(route: Route, bucket: string, key: string, options: LockOptions): Promise<Lock> {
     const { waitMs = 0, signal } = options;
     if (!isStrong(bucket)) throw new TypeError(`locks require a strong bucket, such as strong.${bucket}`);
-    const lock = new Lock(route, bucket, key, ttlOf(options) ?? DEFAULT_TTL);
+    const ttl = ttlOf(options) ?? DEFAULT_TTL;
+    if (isNaN(ttl)) throw new TypeError(`a lock can't time its renewals by "${ttl}": pass a number of seconds`);
+    const lock = new Lock(route, bucket, key, ttl);
     const deadline = performance.now() + waitMs;
     for (let attempt = 0; ; attempt++) {
       signal?.throwIfAborted();

@@ -154,9 +154,9 @@ abstract class Typed {
     await this.route.send({ method: "DELETE", target: this.target(), atMostOnce: true });
   }
 
-  /** Lets the existing object expire in `ttl` seconds, or in `ttlMs` milliseconds. */
-  async expire(ttl: number | { ttlMs: number }): Promise<void> {
-    const renew = ttlOf(typeof ttl === "object" ? ttl : { ttl });
+  /** Lets the existing object expire in `ttl` seconds, in `ttlMs` milliseconds, or never. */
+  async expire(ttl: number | { ttlMs: number } | "never"): Promise<void> {
+    const renew = ttl === "never" ? ttl : ttlOf(typeof ttl === "object" ? ttl : { ttl });
     if (renew === undefined) throw new TypeError("the time to live is missing: pass seconds, or { ttlMs }");
     await this.route.send({ method: "POST", target: this.target({ renew }) });
   }

@@ -1,20 +1,19 @@
 """Typed values as JSON, and collections that arrive in pages."""
 
 import json
+import math
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
-from decimal import Decimal
 from typing import Any, Literal, TypeAlias
 
 from . import _json
 from ._stream import Line
 
 Field: TypeAlias = "str | int | float | bool | list[str] | dict[str, Field]"
-NewField: TypeAlias = "Field | AbstractSet[str] | Mapping[str, NewField]"
+NewField: TypeAlias = "Field | tuple[str, ...] | AbstractSet[str] | Mapping[str, NewField]"
 Kind: TypeAlias = Literal["set", "map", "sorted set"]
 
-MAX_DECIMALS = 18
 ESCAPE = "base64:"
 RESERVED = ("$min", "$max", "$distinct", "$sketch", "$scores")
 BRACKETS: dict[Kind, tuple[bytes, bytes]] = {
@@ -49,35 +48,27 @@ def convert(value: Any, text: Callable[[str], str]) -> Any:
 
 
 def encode_number(number: float) -> float:
-    """For a counter, which would drop further decimals."""
+    """For a counter, which keeps 18 decimals."""
     if isinstance(number, bool) or not isinstance(number, int | float):
         raise TypeError(f"{number!r} is not a number")
     if type(number) is float and number.is_integer():
         return int(number)  # The shortest text of a float beyond 2^53 is another whole number.
-    exponent = Decimal(number.text if isinstance(number, _json.Precise) else str(number)).as_tuple().exponent
-    if not isinstance(exponent, int) or exponent < -MAX_DECIMALS:
-        raise ValueError(
-            f"{number} is not a number with at most {MAX_DECIMALS} decimals: round it, or store it as text"
-        )
+    if not math.isfinite(number):
+        raise ValueError(f"{number} is not a finite number: store it as text")
     return number
 
 
 def encode_field(value: object) -> object:
-    """Refuses any value that would be read back as another."""
+    """Refuses a value for which a map has no type."""
     if isinstance(value, str):
         return escape(value)
     if isinstance(value, int | float):
         return value if isinstance(value, int) else encode_number(value)
-    if not isinstance(value, Mapping | AbstractSet | list):
+    if not isinstance(value, Mapping | AbstractSet | list | tuple):
         raise TypeError(f"a field can't hold {value!r}: convert it to a string, a number, a set or a dict")
-    if not value:
-        raise ValueError("an empty set or map doesn't exist: remove the field instead")
     if isinstance(value, Mapping):
         return {escape(name): encode_field(field) for name, field in value.items()}
-    members = [escape(member) for member in value]
-    if isinstance(value, list) and value != sorted(set(value), key=lambda name: name.encode(errors="surrogateescape")):
-        raise ValueError("a list in a map is a set, without order or duplicates: pass a set, or store it as JSON text")
-    return members
+    return [escape(member) for member in value]
 
 
 def kind_of(document: bytes) -> Kind | None:

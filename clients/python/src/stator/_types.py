@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Generic, Literal, Self, TypeVar
 
 from . import _json
 from ._documents import (
@@ -109,9 +109,9 @@ class TypedSteps:
         """Deletes the object. Not repeated after a lost response, since that could remove later updates."""
         yield from self._route.send(Request("DELETE", self._target(), repeatable=False))
 
-    def _expire(self, ttl: Duration) -> Steps[None]:
+    def _expire(self, ttl: Duration | Literal["never"]) -> Steps[None]:
         """Lets the existing object expire after `ttl`."""
-        yield from self._route.send(Request("POST", self._target(renew=ttl_of(ttl))))
+        yield from self._route.send(Request("POST", self._target(renew=ttl if ttl == "never" else ttl_of(ttl))))
 
     def _target(self, **query: object) -> str:
         return target("kv", self._bucket, {"key": self._key, **query})
@@ -247,8 +247,8 @@ def _bounds(min: float | None, max: float | None, exclude_min: bool, exclude_max
 
 
 def _encode_score(score: float) -> float | str:
-    if math.isnan(score) or float(score) != score:
-        raise ValueError(f"{score} can't be a score: use a number that a float holds exactly")
+    if math.isnan(score):
+        raise ValueError(f"{score} can't be a score: use a number")
     # JSON has no number for an infinite score.
     return score if math.isfinite(score) else str(score)
 
