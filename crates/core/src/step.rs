@@ -203,7 +203,7 @@ impl StepContext<'_> {
             digest: state.digest(),
             bytes: state.as_bytes().len(),
             reason,
-            deadline: now.after(delivery::DELIVERY_TIMEOUT),
+            deadline: now.after(delivery::timeout(state.as_bytes().len())),
         };
         self.deliveries.start(request, delivery);
         let purpose = match reason {

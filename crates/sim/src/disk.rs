@@ -34,6 +34,8 @@ type Entries = [BTreeMap<Bytes, Bytes>; 3];
 pub struct Disk {
     visible: Entries,
     damaged: BTreeSet<(Keyspace, Bytes)>,
+    /// Whether reads of objects and hints fail for now, as when a node has too many open files.
+    pub fails_reads: bool,
     pending: VecDeque<PendingBatch>,
     unsynced: Vec<UnsyncedBatch>,
     writer: WriterState,
@@ -285,6 +287,12 @@ impl Disk {
         exists && self.damaged.insert((Keyspace::Objects, key.clone()))
     }
 
+    #[cfg(test)]
+    pub fn corrupt_hints(&mut self) {
+        let hints = self.visible[keyspace_index(Keyspace::Hints)].keys();
+        self.damaged.extend(hints.map(|key| (Keyspace::Hints, key.clone())));
+    }
+
     fn apply(&mut self, op: WriteOp) -> (Keyspace, Bytes, Option<Bytes>) {
         let (keyspace, key, value) = match op {
             WriteOp::Put { keyspace, key, value } => (keyspace, key, Some(value)),
@@ -302,6 +310,9 @@ impl Disk {
     }
 
     fn check(&self, keyspace: Keyspace, key: &Bytes) -> Result<(), StoreError> {
+        if self.fails_reads && keyspace != Keyspace::Meta {
+            return Err(StoreError::Engine("too many open files".to_owned()));
+        }
         if self.damaged.is_empty() || !self.damaged.contains(&(keyspace, key.clone())) {
             return Ok(());
         }

@@ -68,6 +68,15 @@ impl HintIndex {
         }
     }
 
+    /// Marks a partition as not counted.
+    pub(crate) fn reset(&mut self, partition: Partition) {
+        self.counted.remove(&partition);
+        self.cursors.remove(&partition);
+        self.counts.retain(|(counted, _), _| *counted != partition);
+        self.total = HintStats::default();
+        self.counts.values().for_each(|count| self.total.merge(*count));
+    }
+
     /// The last counted hint of a partition. `None` if counting has not started or has finished.
     pub(crate) fn cursor(&self, partition: Partition) -> Option<&HintKey> {
         self.cursors.get(&partition)

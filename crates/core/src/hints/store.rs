@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::record::{Hint, HintKey, encode};
 use crate::protocol::effect::{Effects, Ticket};
 use crate::protocol::message::TokenRange;
-use crate::protocol::store::{Batch, Keyspace, ReadPriority, ReadStore, Warmup, scan_page};
+use crate::protocol::store::{
+    Batch, Keyspace, ReadPriority, ReadStore, StoreError, Warmup, scan_page,
+};
 use crate::replica::{Buffer, CommitQueue, Unreadable};
 use crate::token::Token;
 
@@ -126,7 +128,11 @@ impl StoredHints {
         let (mut page, mut damaged) = (BTreeMap::new(), BTreeSet::new());
         for item in items {
             let hint_key = HintKey::from_bytes(item.key);
-            let hint = item.value.ok().and_then(|value| Hint::decode(&hint_key, &value).ok());
+            let hint = match item.value {
+                Ok(value) => Hint::decode(&hint_key, &value).ok(),
+                Err(StoreError::Corrupt { .. }) => None,
+                Err(error) => return Err(Unreadable::from_error(error)),
+            };
             match hint {
                 Some(hint) => drop(page.insert(hint_key, hint)),
                 None => drop(damaged.insert(hint_key)),

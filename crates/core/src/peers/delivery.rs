@@ -21,7 +21,14 @@ const MAX_BYTES_IN_FLIGHT: usize = 1 << 20;
 /// The maximum factor by which the byte limit grows for a distant peer. The link's queue must hold that much
 /// in addition to requests.
 const MAX_BYTES_SCALE: usize = 4;
-pub const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
+const BASE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The slowest link on which a large state still arrives in time.
+const MIN_BYTES_PER_SECOND: usize = 128 << 10;
+
+/// How long a state of this size may wait for its acknowledgement.
+pub fn timeout(bytes: usize) -> Duration {
+    BASE_TIMEOUT + Duration::from_secs((bytes / MIN_BYTES_PER_SECOND) as u64)
+}
 
 /// Why a state was sent. Determines what happens once it is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -29,7 +29,6 @@ mod states;
 mod streams;
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 pub use responder::{completeness, respond, warm_response};
 pub use schedule::{
@@ -58,8 +57,6 @@ use crate::token::{Partition, Token};
 use states::StateTransfer;
 use streams::Streams;
 
-/// How long an exchange waits for one step before it is aborted.
-pub const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The size limit for the states in one response. It is low because client requests wait while a response is
 /// read or merged.
 pub const MAX_STATES_BYTES: usize = 128 << 10;
@@ -277,7 +274,7 @@ impl Exchange {
         if matches!(body, ExchangeRequest::States(_) | ExchangeRequest::Ranges { .. }) {
             cx.budget.pulls.on_response(request, bytes);
         }
-        self.deadline = cx.now.instant.after(STEP_TIMEOUT);
+        self.deadline = cx.step_deadline();
         let Some(ring) = cx.view.ring.clone() else { return Progress::Aborted };
         // After a bucket is dropped, the collection round is the only record of how high its strong keys'
         // versions were. So the round must move with the data (safety rule 27).
@@ -459,14 +456,14 @@ impl Exchange {
 
     /// Extends the deadline and continues.
     fn on_progress(&mut self, cx: &mut StepContext<'_>) -> Progress {
-        self.deadline = cx.now.instant.after(STEP_TIMEOUT);
+        self.deadline = cx.step_deadline();
         self.advance(cx)
     }
 
     /// Pushes states and sends further requests, as far as the limits allow.
     fn advance(&mut self, cx: &mut StepContext<'_>) -> Progress {
         if self.transfer.push(self.mode, cx) > 0 {
-            self.deadline = cx.now.instant.after(STEP_TIMEOUT);
+            self.deadline = cx.step_deadline();
         }
         // Older releases can defer only one response per exchange.
         let is_pipelined = cx.view.supports(self.peer, Feature::PipelinedExchanges);
@@ -508,7 +505,7 @@ impl Exchange {
     }
 
     fn send_request(&mut self, body: ExchangeRequest, cx: &mut StepContext<'_>) {
-        self.deadline = cx.now.instant.after(STEP_TIMEOUT);
+        self.deadline = cx.step_deadline();
         let request = cx.send_exchange_request(self.peer, self.partition, body.clone());
         if matches!(body, ExchangeRequest::States(_) | ExchangeRequest::Ranges { .. }) {
             cx.budget.pulls.start(request, self.deadline);
@@ -560,6 +557,11 @@ impl Exchange {
 }
 
 impl StepContext<'_> {
+    /// When a step that begins now is aborted.
+    fn step_deadline(&self) -> Instant {
+        self.now.instant.after(self.budget.pulls.step_timeout())
+    }
+
     /// Sends an exchange request to another owner of the partition. Returns the request id.
     fn send_exchange_request(
         &mut self,

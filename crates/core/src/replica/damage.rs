@@ -19,13 +19,18 @@ use crate::token::Partition;
 
 impl Replica {
     /// Quarantines the damaged objects that scans have met, so that healing them needn't wait for the scrub.
+    ///
+    /// Returns whether all are now quarantined. If one was readable this time, its scan was incomplete.
     #[inline]
-    pub fn quarantine_suspects(&mut self, store: &dyn ReadStore, out: &mut Effects) {
+    pub fn quarantine_suspects(&mut self, store: &dyn ReadStore, out: &mut Effects) -> bool {
+        let mut are_all_quarantined = true;
         while let Some(store_key) = self.quarantine.suspects.get_mut().pop() {
             if !self.quarantine.contains(&store_key) {
                 self.check_object(&store_key, store, out);
+                are_all_quarantined &= self.quarantine.contains(&store_key);
             }
         }
+        are_all_quarantined
     }
 
     /// Reads an object from the store, and quarantines it if it is damaged.

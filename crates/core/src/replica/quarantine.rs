@@ -123,28 +123,45 @@ impl Quarantine {
     }
 
     /// Returns the partition's quarantined objects that are ready to heal and have a known name.
-    ///
-    /// An object is ready only after the maximum request timeout (safety rule 19, lost data). Until then, a
-    /// write that this replica acknowledged and then lost may still be on its way to the other owners.
     pub(crate) fn healable(
         &mut self,
         partition: Partition,
         now: Instant,
     ) -> impl Iterator<Item = &ObjectKey> {
+        self.ready_entries(partition, now).filter_map(|(_, entry)| entry.name.as_ref())
+    }
+
+    /// Like [`Self::healable`], for the objects whose long names were lost with their records.
+    pub(crate) fn unnamed(
+        &mut self,
+        partition: Partition,
+        now: Instant,
+    ) -> impl Iterator<Item = &StoreKey> {
+        self.ready_entries(partition, now)
+            .filter(|(_, entry)| entry.name.is_none())
+            .map(|(store_key, _)| store_key)
+    }
+
+    /// An object is ready only after the maximum request timeout (safety rule 19, lost data). Until then, a
+    /// write that this replica acknowledged and then lost may still be on its way to the other owners.
+    fn ready_entries(
+        &mut self,
+        partition: Partition,
+        now: Instant,
+    ) -> impl Iterator<Item = (&StoreKey, &QuarantineEntry)> {
         let is_sole = self.sole_owned.contains(&partition);
         let first = self.range_of(partition).map(|range| range.from).unwrap_or_default();
         let tail = self.objects.range_mut(StoreKey::from_bytes(first)..);
-        let entries =
-            tail.map(|(_, entry)| entry).take_while(move |entry| entry.partition == partition);
-        entries.filter_map(move |object| {
+        let entries = tail.take_while(move |(_, entry)| entry.partition == partition);
+        entries.filter_map(move |(store_key, object)| {
             let from = object.healable_from.get_or_insert(now.after(Deadline::MAX_TIMEOUT));
-            object.name.as_ref().filter(|_| *from <= now && (object.is_replaced || !is_sole))
+            (*from <= now && (object.is_replaced || !is_sole)).then_some((store_key, &*object))
         })
     }
 
     /// Delays the next attempt to heal an object, so that later objects get their turn.
-    pub(crate) fn postpone(&mut self, key: &ObjectKey, now: Instant) {
-        let entry = self.objects.get_mut(&StoreKey::for_object(key));
+    pub(crate) fn postpone(&mut self, store_key: &StoreKey, now: Instant) {
+        let entry = self.objects.get_mut(store_key);
         if let Some(healable_from) = entry.and_then(|entry| entry.healable_from.as_mut()) {
             *healable_from = now.after(Deadline::MAX_TIMEOUT);
         }
@@ -240,6 +257,18 @@ impl Quarantine {
             commits.write(batch, out);
         }
         self.release(store_key, commits, out);
+    }
+
+    /// Discards an object that no other owner has, unless a read or write has named it meanwhile.
+    pub(crate) fn discard_unnamed(
+        &mut self,
+        store_key: &StoreKey,
+        commits: &mut CommitQueue,
+        out: &mut Effects,
+    ) {
+        if self.objects.get(store_key).is_some_and(|entry| entry.name.is_none()) {
+            self.discard(store_key, commits, out);
+        }
     }
 
     /// Adds a damaged object, or records that a quarantined one is damaged again.

@@ -206,13 +206,12 @@ impl<'a> Rows<'a> {
     }
 
     /// Returns all objects with this token, skipping damaged ones.
-    pub(crate) fn states_at(&self, token: Token) -> Vec<(ObjectKey, EncodedState)> {
-        // Ignore read errors: the peer will request the objects again.
-        let result = self.scan_rows(&StoreKey::range(token, token), usize::MAX);
-        result.map_or_else(
-            |_| Vec::new(),
-            |page| page.rows.into_iter().filter_map(|row| row.object.ok()).collect(),
-        )
+    pub(crate) fn states_at(
+        &self,
+        token: Token,
+    ) -> Result<Vec<(ObjectKey, EncodedState)>, Unreadable> {
+        let page = self.scan_rows(&StoreKey::range(token, token), usize::MAX)?;
+        Ok(page.rows.into_iter().filter_map(|row| row.object.ok()).collect())
     }
 
     /// Returns a leaf's items in token order, skipping the objects that are known to be damaged.

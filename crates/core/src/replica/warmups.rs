@@ -55,7 +55,7 @@ pub fn warm_objects(keys: Vec<StoreKey>) -> Warmup {
 pub fn warm_tokens(priority: ReadPriority, tokens: Vec<Token>, max_bytes: usize) -> Warmup {
     Rows::warmup(priority, move |rows| {
         tokens.iter().try_fold(max_bytes, |remaining, token| {
-            let states = rows.states_at(*token);
+            let states = rows.states_at(*token).ok()?;
             remaining.checked_sub(states.iter().map(|(_, state)| state.as_bytes().len()).sum())
         })
     })

@@ -10,8 +10,7 @@ use super::partition_of;
 use crate::hints::{Hint, HintKey, HintWriter, warm_count, warm_page};
 use crate::identity::NodeId;
 use crate::peers::delivery::{Delivery, DeliveryReason};
-use crate::protocol::effect::{Effect, Scan};
-use crate::protocol::observe::Observation;
+use crate::protocol::effect::Scan;
 use crate::protocol::store::ReadPriority;
 use crate::replica::Waiter;
 use crate::ring::Ring;
@@ -39,6 +38,7 @@ enum ScanOutcome {
     /// The owner's in-flight limit was reached. Completed deliveries free up capacity.
     AtCapacity,
     StepLimit,
+    Damaged,
 }
 
 /// The progress of counting and delivering a shard's hints.
@@ -85,8 +85,7 @@ impl Handoff {
                 // An empty partition also costs a read.
                 remaining = remaining.saturating_sub(page.hints.len().max(1));
                 for hint_key in page.damaged {
-                    let description = format!("the hint at {hint_key:?}");
-                    cx.out.push(Effect::Observe(Observation::Damaged { description }));
+                    cx.hints.remove_damaged(&hint_key, &mut cx.replica.commits, cx.out);
                 }
             }
         }
@@ -124,7 +123,11 @@ impl Handoff {
                 cursor = Cursor { partition: Some(partition), after: None };
             }
             let outcome = send_partition(owner, partition, ring, &mut cursor, &mut remaining, cx);
-            if outcome != ScanOutcome::Done {
+            if outcome == ScanOutcome::Damaged {
+                // The damaged hint's size is unknown, so count again. That also deletes it.
+                cx.hints.index.reset(partition);
+                self.is_counted = false;
+            } else if outcome != ScanOutcome::Done {
                 self.cursors.insert(owner, cursor);
                 return outcome == ScanOutcome::StepLimit;
             }
@@ -199,6 +202,9 @@ fn send_partition(
         let Ok(page) = cx.hints.stored.page(range, cursor.after.as_ref(), limit, cx.store) else {
             return ScanOutcome::Done;
         };
+        if !page.damaged.is_empty() {
+            return ScanOutcome::Damaged;
+        }
         for (hint_key, hint) in page.hints {
             if hint.owner != owner {
                 // Skipped, but the read still counts against the budget.

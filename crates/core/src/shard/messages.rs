@@ -13,6 +13,7 @@ use crate::protocol::effect::{Effect, Effects};
 use crate::protocol::message::{AckStage, RequestId, ShardMessage};
 use crate::protocol::probe::{ProbeResponse, ProcessTime};
 
+use crate::repair::exchange::total_bytes;
 use crate::shard::serve::IncomingWrite;
 use crate::shard::strong::{IncomingPaxos, Origin, Requester};
 use crate::shard::{Shard, partition_of, witness};
@@ -182,7 +183,15 @@ impl Shard {
             }
             ShardMessage::ExchangeResponse { request, .. }
             | ShardMessage::CollectResponse { request, .. } => {
-                if let Some(task) = self.tasks.awaiting(request) {
+                let task = self.tasks.awaiting(request);
+                if let ShardMessage::ExchangeResponse { response, .. } = &message {
+                    self.shared.budget.pulls.on_arrival(
+                        env.now.instant,
+                        total_bytes(response.states()),
+                        task,
+                    );
+                }
+                if let Some(task) = task {
                     self.tasks.step(
                         task,
                         Event::Response(from, message),

@@ -337,7 +337,9 @@ impl Tasks {
         for partition in owned {
             let healable = cx.replica.quarantine.healable(partition, cx.now.instant);
             let objects: Vec<ObjectKey> = healable.take(HEAL_BATCH_SIZE).cloned().collect();
-            if objects.is_empty() || self.running.values().any(|task| task.is_healing(partition)) {
+            let is_idle = objects.is_empty()
+                && cx.replica.quarantine.unnamed(partition, cx.now.instant).next().is_none();
+            if is_idle || self.running.values().any(|task| task.is_healing(partition)) {
                 continue;
             }
             if !cx.budget.allows(cx.now.instant) {
@@ -456,7 +458,8 @@ impl Tasks {
             _ => ExchangeResponse::NotReady,
         };
         // The response is incomplete if it has skipped a damaged object.
-        cx.replica.quarantine_suspects(cx.store, cx.out);
+        let is_whole = cx.replica.quarantine_suspects(cx.store, cx.out);
+        let response = if is_whole { response } else { ExchangeResponse::NotReady };
         if response == ExchangeResponse::Same {
             self.schedule.mark_in_sync_by_peer(cx.now.instant, (partition, from));
         }

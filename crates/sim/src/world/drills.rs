@@ -12,6 +12,7 @@ mod expiry;
 mod large_store;
 mod last_copy;
 mod ranks;
+mod read_errors;
 mod regions;
 mod upgrade;
 

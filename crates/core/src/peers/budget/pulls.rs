@@ -15,6 +15,11 @@ const MAX_IN_FLIGHT: usize = 256;
 const SERVICE_TIME: Duration = Duration::from_millis(50);
 /// The response size that is assumed until the first one arrives.
 const INITIAL_RESPONSE_BYTES: u64 = 128 << 10;
+/// How long a repair waits for one step, unless the link is slow.
+const MIN_STEP_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_STEP_TIMEOUT: Duration = Duration::from_mins(5);
+/// A response of this size may be late because of the link's bandwidth.
+const LARGE_RESPONSE_BYTES: u64 = 512 << 10;
 
 #[derive(Clone, Debug)]
 pub struct Pulls {
@@ -22,11 +27,18 @@ pub struct Pulls {
     in_flight: BTreeMap<RequestId, Instant>,
     /// The estimated response size. Rises immediately and decays gradually.
     response_bytes: u64,
+    step_timeout: Duration,
+    last_large_response: Instant,
 }
 
 impl Default for Pulls {
     fn default() -> Self {
-        Self { in_flight: BTreeMap::new(), response_bytes: INITIAL_RESPONSE_BYTES }
+        Self {
+            in_flight: BTreeMap::new(),
+            response_bytes: INITIAL_RESPONSE_BYTES,
+            step_timeout: MIN_STEP_TIMEOUT,
+            last_large_response: Instant::default(),
+        }
     }
 }
 
@@ -49,12 +61,32 @@ impl Pulls {
         self.response_bytes = bytes.max(self.response_bytes - self.response_bytes / 4);
     }
 
+    pub const fn step_timeout(&self) -> Duration {
+        self.step_timeout
+    }
+
+    /// Doubles the timeout if a large response arrives after its task has given up. Otherwise a value that needs 6 s on the
+    /// link would be requested for ever.
+    pub fn on_arrival(&mut self, now: Instant, bytes: u64, task: Option<RequestId>) {
+        if bytes < LARGE_RESPONSE_BYTES {
+            return;
+        }
+        self.last_large_response = now;
+        if task.is_none() {
+            self.step_timeout = MAX_STEP_TIMEOUT.min(2 * self.step_timeout);
+            self.response_bytes = self.response_bytes.max(bytes);
+        }
+    }
+
     pub fn cancel(&mut self, request: RequestId) {
         self.in_flight.remove(&request);
     }
 
     pub fn expire(&mut self, now: Instant) {
         self.in_flight.retain(|_, deadline| *deadline > now);
+        if now.since(self.last_large_response) > 2 * MAX_STEP_TIMEOUT {
+            self.step_timeout = MIN_STEP_TIMEOUT;
+        }
     }
 }
 
@@ -72,6 +104,19 @@ mod tests {
             pulls.start(RequestId::new(0, pulls.in_flight.len() as u64), Instant::default());
         }
         pulls.in_flight.len()
+    }
+
+    #[test]
+    fn only_late_large_responses_extend_the_timeout() {
+        let (mut pulls, now) = (Pulls::default(), Instant::default());
+        pulls.on_arrival(now, 100, None);
+        pulls.on_arrival(now, 8 << 20, Some(RequestId::new(0, 0)));
+        assert_eq!(pulls.step_timeout().as_secs(), 5);
+        pulls.on_arrival(now, 8 << 20, None);
+        pulls.expire(now.after(Duration::from_mins(2)));
+        assert_eq!(pulls.step_timeout().as_secs(), 10);
+        pulls.expire(now.after(Duration::from_hours(1)));
+        assert_eq!(pulls.step_timeout().as_secs(), 5);
     }
 
     #[test]

@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::{STEP_TIMEOUT, total_bytes};
+use super::total_bytes;
 use crate::encoded::EncodedState;
 use crate::identity::NodeId;
-use crate::object::ObjectKey;
+use crate::object::{ObjectKey, StoreKey};
 use crate::peers::{RequestKind, TieBreak};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::Timer;
@@ -31,6 +31,9 @@ pub struct Heal {
     partition: Partition,
     /// The merged state of each object so far.
     objects: BTreeMap<ObjectKey, Option<EncodedState>>,
+    /// Objects without a known name that no owner has returned so far, such as those of a dropped bucket. If an owner has
+    /// one, an exchange supplies its name.
+    unnamed: Vec<StoreKey>,
     owners: VecDeque<NodeId>,
     /// Tokens that the current owner has not returned yet.
     tokens: VecDeque<Token>,
@@ -82,13 +85,17 @@ impl Heal {
             heal_locally(id, &objects, cx);
             return None;
         }
-        if owners.len() < required || objects.is_empty() {
+        let unnamed = cx.replica.quarantine.unnamed(partition, cx.now.instant);
+        let unnamed: Vec<_> =
+            unnamed.take(HEAL_BATCH_SIZE.saturating_sub(objects.len())).cloned().collect();
+        if owners.len() < required || objects.is_empty() && unnamed.is_empty() {
             return None;
         }
         let mut heal = Self {
             id,
             partition,
             objects: objects.into_iter().map(|key| (key, None)).collect(),
+            unnamed,
             owners: owners.into_iter().collect(),
             tokens: VecDeque::new(),
             max_tokens: usize::MAX,
@@ -123,7 +130,7 @@ impl Heal {
                 None => TaskStep::Waiting,
             },
             Event::Deadline if self.deferred_owner.is_some() => {
-                self.deadline = cx.now.instant.after(STEP_TIMEOUT);
+                self.deadline = cx.step_deadline();
                 cx.set_timer(self.deadline, Timer::Deadline(self.id));
                 TaskStep::Waiting
             }
@@ -151,6 +158,10 @@ impl Heal {
         }
         let Some(owner) = self.owners.pop_front() else { return TaskStep::Finished(0) };
         let mut tokens: Vec<Token> = self.objects.keys().map(ObjectKey::token).collect();
+        tokens.extend(self.unnamed.iter().filter_map(StoreKey::token));
+        if tokens.is_empty() {
+            return TaskStep::Finished(0);
+        }
         tokens.sort_unstable();
         tokens.dedup();
         self.tokens = tokens.into();
@@ -165,7 +176,7 @@ impl Heal {
         let body =
             ExchangeRequest::States(self.tokens.iter().take(self.max_tokens).copied().collect());
         self.in_flight = Some((cx.send_exchange_request(owner, self.partition, body), owner));
-        self.deadline = cx.now.instant.after(STEP_TIMEOUT);
+        self.deadline = cx.step_deadline();
         TaskStep::Waiting
     }
 
@@ -201,11 +212,19 @@ impl Heal {
             }
             // An object that both nodes have lost must not hold up the others.
             for (key, _) in self.objects.extract_if(.., |key, _| key.token() == self.tokens[0]) {
-                cx.replica.quarantine.postpone(&key, cx.now.instant);
+                cx.replica.quarantine.postpone(key.store_key(), cx.now.instant);
             }
-            if self.objects.is_empty() {
+            let token = self.tokens[0];
+            self.postpone_unnamed(|unnamed| unnamed.token() == Some(token), cx);
+            if self.objects.is_empty() && self.unnamed.is_empty() {
                 return TaskStep::Finished(0);
             }
+        } else if matches!(completeness, Completeness::Lost(_)) && self.can_spare(from, cx) {
+            // Its refill waits for this heal. Only a strong key's last write may have been on these two alone.
+            for (key, _) in self.objects.extract_if(.., |key, _| key.bucket().is_strong()) {
+                cx.replica.quarantine.postpone(key.store_key(), cx.now.instant);
+            }
+            self.postpone_unnamed(|_| true, cx);
         } else if !completeness.is_complete() {
             return self.query_next_owner(cx);
         }
@@ -217,17 +236,40 @@ impl Heal {
         self.query_next_owner(cx)
     }
 
+    /// Whether the owner is in another region, and this one has other copies of the writes that it has confirmed (rule 32).
+    fn can_spare(&self, owner: NodeId, cx: &StepContext<'_>) -> bool {
+        cx.view.ring.as_ref().is_some_and(|ring| {
+            let ring = cx.view.placement(ring, self.partition, None).read_ring;
+            let local_owners = ring.primaries(cx.view.region, self.partition, u8::MAX);
+            !local_owners.contains(&owner) && live_co_owners(cx.view, local_owners).next().is_some()
+        })
+    }
+
+    fn postpone_unnamed(
+        &mut self,
+        is_postponed: impl Fn(&StoreKey) -> bool,
+        cx: &mut StepContext<'_>,
+    ) {
+        for store_key in self.unnamed.extract_if(.., |store_key| is_postponed(store_key)) {
+            cx.replica.quarantine.postpone(&store_key, cx.now.instant);
+        }
+    }
+
     /// Merges an owner's states. Returns whether they can be used.
     fn merge_states(
         &mut self,
         states: Vec<(ObjectKey, EncodedState)>,
         round: CollectRound,
-        cx: &StepContext<'_>,
+        cx: &mut StepContext<'_>,
     ) -> bool {
         if round < cx.replica.rounds.get(self.partition) {
             return false;
         }
         for (key, theirs) in states {
+            self.postpone_unnamed(
+                |unnamed| unnamed.fingerprint() == key.store_key().fingerprint(),
+                cx,
+            );
             let Some(current) = self.objects.get_mut(&key) else { continue };
             if theirs.decode().is_err() {
                 return false;
@@ -244,6 +286,9 @@ impl Heal {
         for (key, state) in std::mem::take(&mut self.objects) {
             let result = cx.replica.heal(&key, state.as_ref(), waiter, cx.store, cx.out);
             healed += u64::from(result.is_ok());
+        }
+        for store_key in &self.unnamed {
+            cx.replica.quarantine.discard_unnamed(store_key, &mut cx.replica.commits, cx.out);
         }
         cx.counts.refilled_objects += healed;
         TaskStep::Finished(healed)

@@ -140,7 +140,9 @@ fn states(
         if token_count > 0 && bytes >= max_bytes {
             break;
         }
-        let token_states = replica.rows(store).states_at(token);
+        let Ok(token_states) = replica.rows(store).states_at(token) else {
+            return ExchangeResponse::NotReady;
+        };
         let size: usize = token_states.iter().map(|(_, state)| state.as_bytes().len()).sum();
         // Always include the first token, regardless of its size, so that the exchange makes progress.
         if token_count > 0 && bytes + size > max_bytes {

@@ -147,7 +147,7 @@ impl StateTransfer {
                 continue;
             }
             let ours = local_states(token, pull, &states, cx);
-            if !ours.is_empty() && sum(&ours) != pull.their_sum {
+            if ours.is_none_or(|ours| !ours.is_empty() && sum(&ours) != pull.their_sum) {
                 self.to_push.push_back(token);
             }
         }
@@ -238,7 +238,9 @@ impl StateTransfer {
             self.warm_tokens = self.read_ahead(cx).checked_sub(1)?;
         }
         let token = deferred.as_ref().map(ObjectKey::token).or_else(|| self.to_push.pop_front())?;
-        let mut states = cx.replica.rows(cx.store).states_at(token);
+        let states = read_token(token, cx);
+        self.failed_pushes += u64::from(states.is_none());
+        let mut states = states.unwrap_or_default();
         states.retain(|(key, _)| deferred.as_ref().is_none_or(|deferred| deferred == key));
         Some(states)
     }
@@ -341,6 +343,12 @@ fn batch_size(scale: usize) -> usize {
     (PULL_BATCH_SIZE * scale).min(MAX_PULL_BATCH_SIZE)
 }
 
+/// The local objects of a token, except quarantined ones. Returns `None` after a read error that may pass.
+fn read_token(token: Token, cx: &mut StepContext<'_>) -> Option<Vec<(ObjectKey, EncodedState)>> {
+    let states = cx.replica.rows(cx.store).states_at(token).ok()?;
+    cx.replica.quarantine_suspects(cx.store, cx.out).then_some(states)
+}
+
 /// The local objects of a token after the merge. If there were none before, the received objects are looked
 /// up by key, which saves a store seek per object during a refill.
 fn local_states(
@@ -348,16 +356,16 @@ fn local_states(
     pull: Pull,
     received: &[(ObjectKey, EncodedState)],
     cx: &mut StepContext<'_>,
-) -> Vec<(ObjectKey, EncodedState)> {
+) -> Option<Vec<(ObjectKey, EncodedState)>> {
     if pull.exists_locally {
-        return cx.replica.rows(cx.store).states_at(token);
+        return read_token(token, cx);
     }
     let keys = received.iter().map(|(key, _)| key).filter(|key| key.token() == token);
     let states = keys.filter_map(|key| {
         let (state, _) = cx.stored_state(key).ok()?;
         Some((key.clone(), state?))
     });
-    states.collect()
+    Some(states.collect())
 }
 
 /// The sum of one token's objects, in the form used by a leaf item.

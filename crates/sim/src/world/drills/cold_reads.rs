@@ -18,7 +18,7 @@ use crate::release::Release;
 use crate::tuning::Tuning;
 
 /// Every row has a summary, and no scrub is due.
-const COLD: Tuning = Tuning {
+pub(super) const COLD: Tuning = Tuning {
     read_ahead: Some(Duration::from_millis(2)),
     large_row_bytes: Some(0),
     cache_bytes: 0,

@@ -507,3 +507,19 @@ fn only_survivor_with_a_strong_write_is_not_outvoted() {
         assert_eq!(drill.get(1, &lock).as_deref(), Ok("bob"));
     });
 }
+
+#[test]
+fn damaged_value_does_not_block_refill_of_lost_region() {
+    run_regions(&[3, 3], |drill| {
+        let key = key("redis.0", "key");
+        drill.set(0, &key, "value", Expiry::Never);
+        drill.wait(5);
+        wipe(drill, &[3, 4, 5]);
+        drill.kill(&[0]);
+        assert!(drill.world.nodes[0].disk.corrupt_key(key.store_key().as_bytes()));
+        drill.start(&[0, 3, 4, 5]);
+        drill.wait(200);
+        assert_eq!(drill.world.pending_repairs(), [""; 0]);
+        assert_eq!(drill.get(3, &key).as_deref(), Ok("value"));
+    });
+}

@@ -1,0 +1,104 @@
+//! A row that can't be read never counts as missing, and a damaged one blocks nothing for good (rules 13 and 19).
+
+use stator_core::membership::admin::AdminRequest;
+use stator_core::object::ObjectKey;
+use stator_core::protocol::store::Keyspace;
+use stator_db::{Expiry, Mutation};
+
+use super::cold_reads::COLD;
+use super::last_copy::{is_readable, wipe};
+use super::{Drill, key, run_drill, run_drill_with};
+use crate::release::Release;
+
+#[test]
+fn refill_waits_for_unreadable_values() {
+    run_drill_with(COLD, Release::Current, 3, 1, |drill| {
+        let lock = key("strong.locks", "lock");
+        drill.set(0, &lock, "old", Expiry::Never);
+        drill.wait(5);
+        drill.kill(&[2]);
+        drill.wait(15);
+        drill.set(0, &lock, "new", Expiry::Never);
+        drill.wait(5);
+        wipe(drill, &[0]);
+        drill.world.nodes[1].disk.fails_reads = true;
+        drill.split(&[2], 40);
+        drill.start(&[0, 2]);
+        drill.wait(90);
+        assert!(!is_readable(&drill.world, 0));
+        drill.world.nodes[1].disk.fails_reads = false;
+        drill.wait(120);
+        drill.kill(&[1]);
+        drill.wait(15);
+        assert_eq!(drill.get(0, &lock).as_deref(), Ok("new"));
+    });
+}
+
+/// Leaves a hint for an owner that is down. Returns a live owner, the one that is down, and the fallback.
+fn store_hint(drill: &mut Drill, key: &ObjectKey) -> [usize; 3] {
+    let nodes = drill.nodes_for(key);
+    drill.kill(&[nodes[2]]);
+    drill.wait(15);
+    drill.set(nodes[0], key, "value", Expiry::Never);
+    drill.wait(5);
+    assert_eq!(hint_count(drill, nodes[3]), 1);
+    [nodes[0], nodes[2], nodes[3]]
+}
+
+fn hint_count(drill: &Drill, node: usize) -> usize {
+    drill.world.nodes[node].disk.keys(Keyspace::Hints).count()
+}
+
+#[test]
+fn unreadable_hint_is_kept_and_holds_up_collection() {
+    run_drill(4, 1, |drill| {
+        let key = key("redis.0", "key");
+        let [via, owner, fallback] = store_hint(drill, &key);
+        drill.kill(&[fallback]);
+        drill.world.nodes[fallback].disk.fails_reads = true;
+        drill.start(&[owner, fallback]);
+        drill.wait(15);
+        drill.write(via, &key, Mutation::Delete).expect("all owners are up");
+        drill.wait(300);
+        assert!(drill.stores(via, &key) && hint_count(drill, fallback) == 1);
+        drill.world.nodes[fallback].disk.fails_reads = false;
+        drill.wait(300);
+        assert!(!drill.stores(via, &key) && hint_count(drill, fallback) == 0);
+    });
+}
+
+#[test]
+fn damaged_hint_is_deleted() {
+    run_drill(4, 1, |drill| {
+        let key = key("redis.0", "key");
+        let [_, owner, fallback] = store_hint(drill, &key);
+        drill.world.nodes[fallback].disk.corrupt_hints();
+        drill.start(&[owner]);
+        drill.wait(90);
+        assert!(drill.stores(owner, &key) && hint_count(drill, fallback) == 0);
+        assert_eq!(drill.world.pending_repairs(), [""; 0]);
+    });
+}
+
+#[test]
+fn damaged_row_without_name_is_healed_or_discarded() {
+    run_drill(3, 1, |drill| {
+        let [dropped, kept] = ["dropped", "kept"].map(|bucket| key(bucket, "k".repeat(3_000)));
+        for key in [&dropped, &kept] {
+            drill.set(0, key, "value", Expiry::Never);
+            drill.wait(1);
+        }
+        drill.kill(&[0]);
+        for key in [&dropped, &kept] {
+            assert!(drill.world.nodes[0].disk.corrupt_key(key.store_key().as_bytes()));
+        }
+        drill.wait(15);
+        drill.world.send_admin_request(1, AdminRequest::DropBucket(dropped.bucket().clone()));
+        drill.wait(30);
+        drill.start(&[0]);
+        drill.wait(180);
+        assert_eq!(drill.world.nodes[0].disk.damaged_objects().count(), 0);
+        assert!(drill.stores(0, &kept));
+        assert_eq!(drill.world.pending_repairs(), [""; 0]);
+    });
+}
