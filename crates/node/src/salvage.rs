@@ -139,7 +139,7 @@ pub(crate) fn salvage(
             hints_lost = report.has_lost_hints,
             "the store is damaged: its readable part was copied to a new one, and the other replicas \
              refill the partitions that could not be read. The damaged store was set aside: delete it \
-             once the node counts in reads again, and check the disk"
+             once the node counts in reads again, unless other nodes have lost data too. Check the disk"
         );
     } else {
         tracing::error!(

@@ -228,6 +228,11 @@ impl Counters {
             Observation::Refilled(partition) => {
                 tracing::debug!(partition = partition.get(), "refilled: it counts in reads again");
             }
+            Observation::TotalLoss(partitions) => tracing::error!(
+                partitions,
+                "all owners had lost these partitions, so objects may be missing: keep any store that was \
+                 set aside, and restore a backup"
+            ),
             Observation::HintStored { key, owner } => {
                 tracing::debug!(%key, owner = %name_of(*owner), "a hint was stored");
             }

@@ -82,6 +82,8 @@ pub enum Observation {
     BudgetRestored,
     /// A partition's replica is readable again: its lost data is restored (rule 19, lost data).
     Refilled(Partition),
+    /// This many partitions are readable again, although all their owners had lost them.
+    TotalLoss(usize),
     /// A damaged object was replaced with its state from peers.
     DamageHealed { key: ObjectKey },
     /// A scrub found that a partition's tree did not match its objects, and corrected the tree.

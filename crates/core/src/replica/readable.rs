@@ -356,10 +356,13 @@ impl ReadablePartitions {
         for ((partition, owner), _) in self.shared_losses.extract_if(.., is_resolved) {
             batch.delete(Keyspace::Meta, shared_loss_key(partition, owner));
         }
+        let mut total_losses = 0;
         for partition in recovered {
             let recovery = self.unreadable.remove(&partition).expect("it was just found");
             let read_ring = view.placement(ring, partition, None).read_ring;
             let is_total_loss = !recovery.covers_region_and_half(view, read_ring, partition);
+            let has_no_source = recovery.synced_with.is_empty() && !recovery.lost.is_empty();
+            total_losses += usize::from(recovery.is_total_loss || has_no_source);
             let Recovery { lost, synced_with, .. } = recovery;
             for (owner, PeerLoss { lost_at, .. }) in
                 lost.into_iter().filter(|(owner, _)| is_total_loss && !synced_with.contains(owner))
@@ -370,6 +373,9 @@ impl ReadablePartitions {
             }
             batch.delete(Keyspace::Meta, row_key(partition));
             out.push(Effect::Observe(Observation::Refilled(partition)));
+        }
+        if total_losses > 0 {
+            out.push(Effect::Observe(Observation::TotalLoss(total_losses)));
         }
         if !batch.is_empty() {
             commits.write(batch, out);
