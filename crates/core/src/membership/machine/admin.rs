@@ -23,6 +23,8 @@ use crate::time::{Deadline, Stamp};
 
 /// How long an operator waits for a majority to receive a staged change.
 const PUSH_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a change of properties waits for members beyond a majority, since the client's next put may go to any.
+const SLOW_MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The properties that an operator wants for a bucket.
 struct BucketRequest {
@@ -123,7 +125,9 @@ impl Membership {
             AdminRequest::Cancel(version) => self.cancel(version)?,
             AdminRequest::Discard => self.discard()?,
             AdminRequest::SetBucket { bucket, n, conflicts, mutable, groups } => {
-                quorum = PushQuorum::Majority;
+                quorum = PushQuorum::Majority {
+                    all_live_until: self.now.instant.after(SLOW_MEMBER_TIMEOUT),
+                };
                 self.set_bucket(BucketRequest { bucket, n, conflicts, mutable, groups })?
             }
         };
@@ -196,18 +200,19 @@ impl Membership {
         self.require_majority(ring)?;
         check_strong(&request)?;
         let at = self.mint();
-        let fact = if let Some(mut fact) = self.facts.facts().buckets.get(&request.bucket).copied()
+        let mut fact = if let Some(fact) = self.facts.facts().buckets.get(&request.bucket).copied()
         {
             check_unchanged(&request, fact.properties(ring).fixed)?;
-            request.groups.iter().for_each(|&group| fact.set_group(group, &request.mutable, at));
             fact
         } else {
             let properties = BucketProperties {
                 fixed: fixed_properties(&request, ring)?,
                 mutable: request.mutable,
             };
-            BucketFact::new(properties, ring, at, LastChanges::all(at))
+            // This node may have missed the bucket's creation, so its defaults must lose to any setting.
+            BucketFact::new(properties, ring, at, LastChanges::all((Stamp::default(), at.1)))
         };
+        request.groups.iter().for_each(|&group| fact.set_group(group, &request.mutable, at));
         let properties = fact.properties(ring);
         check_mutable(properties.fixed, &properties.mutable)?;
         if let Some(level) = request.mutable.quorum.region_confirms {

@@ -31,8 +31,9 @@ const BEST_EFFORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Which members must acknowledge a push before the operator gets a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PushQuorum {
-    /// A majority of the members. On failure, the error lists those that did not respond.
-    Majority,
+    /// A majority of the members and, until the given time, every reachable one. On failure, the error lists those that
+    /// did not respond.
+    Majority { all_live_until: Instant },
     /// A majority, or all reachable members. A later commit requires a majority anyway.
     MajorityOrAllLive,
     /// A majority and every reachable member. Once the deadline passes, a majority is enough.
@@ -340,7 +341,10 @@ impl Membership {
             members.clone().all(|node| push.acked_by.contains(node) || suspected.contains_key(node))
         };
         match push.waiter.quorum {
-            PushQuorum::Majority => majority,
+            PushQuorum::Majority { all_live_until } => {
+                majority
+                    && (all_live() || self.now.instant >= all_live_until.min(push.waiter.deadline))
+            }
             PushQuorum::MajorityOrAllLive => majority || all_live(),
             PushQuorum::MajorityAndAllLive => {
                 majority && (all_live() || self.now.instant >= push.waiter.deadline)

@@ -40,13 +40,38 @@ fn bucket_properties_reach_all_nodes() {
     let result = world.call(id(2), set(carts(), Some(2), Some(ConflictRule::LastWriteWins)));
     let Ok(AdminResponse::BucketSet(properties)) = result else { panic!("{result:?}") };
     assert_eq!(properties.fixed.n, 2);
-    world.run(Duration::from_secs(3));
     for number in 1..=3 {
         let view = world.nodes[&id(number)].view.clone().expect("a published view");
         assert_eq!(view.bucket(&carts()), properties);
         let result = world.call(id(number), AdminRequest::Bucket(carts()));
         assert!(matches!(result, Ok(AdminResponse::Bucket { fact: Some(_), .. })));
     }
+}
+
+#[test]
+fn all_nodes_have_properties_when_the_change_returns() {
+    let mut world = World::cluster(1, 7);
+    assert!(world.call(id(2), set(carts(), None, None)).is_ok());
+    assert!(
+        world
+            .nodes
+            .values()
+            .all(|node| node.view.as_ref().is_some_and(|view| view.buckets.contains_key(&carts())))
+    );
+}
+
+#[test]
+fn change_at_node_that_missed_creation_keeps_other_properties() {
+    let mut world = World::cluster(1, 3);
+    let (defaults, ttl) = (MutableProperties::default(), Some(Duration::from_hours(1)));
+    world.submit(id(1), change(PropertyGroup::Ttl, MutableProperties { ttl, ..defaults }));
+    world.submit(
+        id(2),
+        change(PropertyGroup::MaxSiblings, MutableProperties { max_siblings: 7, ..defaults }),
+    );
+    world.run(Duration::from_secs(5));
+    let merged = world.facts(id(3)).buckets[&carts()].mutable;
+    assert_eq!((merged.ttl, merged.max_siblings), (ttl, 7));
 }
 
 fn buckets(result: &AdminResult) -> (Vec<String>, &[String]) {
