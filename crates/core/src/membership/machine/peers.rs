@@ -54,6 +54,8 @@ pub(super) struct Peers {
     pub(super) foreign: BTreeSet<NodeId>,
     /// Nodes that are not watched, and when they were last seen.
     visitors: BTreeMap<NodeId, Instant>,
+    /// Their feature levels, since one may replace a member.
+    pub(super) visitor_versions: BTreeMap<NodeId, u32>,
     /// The peers that are doubted or considered down.
     pub(super) suspected: Arc<BTreeMap<NodeId, Suspicion>>,
 }
@@ -73,6 +75,7 @@ impl Peers {
             older_versions: Arc::default(),
             foreign: BTreeSet::new(),
             visitors: BTreeMap::new(),
+            visitor_versions: BTreeMap::new(),
             suspected: Arc::default(),
         }
     }
@@ -150,6 +153,7 @@ impl Peers {
         let max_age = self.interval * GONE_INTERVALS;
         self.visitors.retain(|_, last_seen| now.since(*last_seen) < max_age);
         self.visitors.insert(node, now);
+        self.visitor_versions.retain(|node, _| self.visitors.contains_key(node));
     }
 
     pub(super) fn visitors(&self, now: Instant) -> impl Iterator<Item = NodeId> {

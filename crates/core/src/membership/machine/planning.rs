@@ -34,8 +34,10 @@ impl Membership {
     pub(super) fn plan(&self) -> Result<Plan, AdminError> {
         let ring = self.ring_as_member().ok_or(AdminError::NotMember)?;
         let Selection { included, mut warnings } = self.select_staged(ring);
-        warnings
-            .extend(self.name_conflicts().map(|(node, old)| self.name_conflict_warning(node, old)));
+        let is_included =
+            |node| included.iter().any(|staged| staged.change == StagedChange::ReplaceBy(node));
+        let conflicts = self.name_conflicts().filter(|&(node, _)| !is_included(node));
+        warnings.extend(conflicts.map(|(node, old)| self.name_conflict_warning(node, old)));
         if included.is_empty() {
             let ring = Ring { version: ring.version.next(), ..Ring::clone(ring) };
             let (moves, give_up) = (Vec::new(), BTreeSet::new());

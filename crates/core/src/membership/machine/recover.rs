@@ -30,9 +30,10 @@ impl Membership {
         // Leavers may be the only survivors, for example when a single node was being replaced.
         let (facts, me) = (self.facts.facts(), self.config.me);
         let dead = facts.dead();
-        let is_leaver = facts.is_leaving(me) && !dead.contains(&me) && !self.is_expelled;
+        let is_leaver = facts.is_leaving(me) && !dead.contains(&me);
         let ring = if is_leaver { self.facts.ring() } else { self.ring_as_member() };
-        let ring = ring.cloned().ok_or(AdminError::NotMember)?;
+        // The others refuse an expelled node, so they look down to it.
+        let ring = ring.filter(|_| !self.is_expelled).cloned().ok_or(AdminError::NotMember)?;
         let is_down =
             |node| self.is_down(node) && reviewed.is_none_or(|nodes| nodes.contains(&node));
         let (down, live): (Vec<NodeId>, Vec<NodeId>) =

@@ -198,7 +198,10 @@ impl Membership {
 
     pub(super) fn on_delta(&mut self, from: NodeId, facts: &Facts, wants: Option<FactsDigest>) {
         let mut facts = facts.clone();
-        if !self.screen_facts(&mut facts) || self.may_omit_decision(from) {
+        if !self.screen_facts(&mut facts)
+            || self.may_omit_decision(from)
+            || self.may_have_stripped_ring(from, &facts)
+        {
             return;
         }
         self.merge_facts(&facts);
@@ -214,7 +217,10 @@ impl Membership {
 
     pub(super) fn on_push(&mut self, from: NodeId, number: u64, facts: &Facts) {
         let mut facts = facts.clone();
-        if !self.screen_facts(&mut facts) || self.may_omit_decision(from) {
+        if !self.screen_facts(&mut facts)
+            || self.may_omit_decision(from)
+            || self.may_have_stripped_ring(from, &facts)
+        {
             return;
         }
         self.merge_facts(&facts);

@@ -5,7 +5,8 @@ use crate::feature::{DataFormat, Feature, PeerVersion, supports};
 use crate::identity::NodeId;
 use crate::membership::admin::AdminError;
 use crate::membership::effect::{MembershipEffect, MembershipObservation};
-use crate::ring::{Plan, StageSlot, StagedChange, WHOLE_RING};
+use crate::membership::facts::Facts;
+use crate::ring::{Plan, StageSlot, WHOLE_RING};
 
 impl Membership {
     /// Raises this node's format number once all members run a release that reads it (rule 29). Until then, the
@@ -84,17 +85,15 @@ impl Membership {
 
     /// Fails if a joining node is too old for a feature in use.
     pub(super) fn check_joiner_versions(&self, plan: &Plan) -> Result<(), AdminError> {
+        let (facts, ring) = (self.facts.facts(), self.member_ring()?);
         let check = |feature, is_used: bool, make_error: fn(Vec<String>) -> AdminError| {
-            let joins = plan
-                .changes
-                .iter()
-                .filter(|staged| matches!(staged.change, StagedChange::Join { .. }));
-            let joining = joins.map(|change| change.node);
+            // A replacement may join without a staged join.
+            let joining =
+                plan.ring.members.keys().copied().filter(|node| !ring.members.contains_key(node));
             let names =
                 self.names_of(joining.filter(|&node| is_used && !self.supports(node, feature)));
             if names.is_empty() { Ok(()) } else { Err(make_error(names)) }
         };
-        let (facts, ring) = (self.facts.facts(), self.member_ring()?);
         let has_resized = facts.staged.keys().any(|(_, slot)| slot.is_for_whole_ring());
         let has_cancelled = ring.cancellation.is_some() || ring.reinstated > 0;
         check(Feature::Users, facts.access.is_enforced(), |names| AdminError::UsersUnsupported {
@@ -115,13 +114,26 @@ impl Membership {
         check(Feature::CurrentFormat, needs_format, |names| AdminError::FormatUnsupported { names })
     }
 
+    /// Whether `delta` has a new ring from an older node that only waits to join. New fields, such as regions, don't wait
+    /// for that node's upgrade, and it relays rings without them.
+    pub(super) fn may_have_stripped_ring(&self, from: NodeId, delta: &Facts) -> bool {
+        let facts = self.facts.facts();
+        let (Some(ours), Some(theirs)) = (&facts.ring, &delta.ring) else { return false };
+        self.disk.format >= DataFormat::CURRENT
+            && theirs.version > ours.version
+            && [ours, theirs].iter().all(|ring| !ring.members.contains_key(&from))
+            && facts.format_of(from).max(delta.format_of(from)) < DataFormat::CURRENT
+    }
+
     pub(super) fn names_of(&self, nodes: impl Iterator<Item = NodeId>) -> Vec<String> {
         nodes.map(|node| self.name_of(node)).collect()
     }
 
     /// Whether a node supports `feature`. Assumed to be true until its first heartbeat arrives.
     pub(super) fn supports(&self, node: NodeId, feature: Feature) -> bool {
-        self.peers.version(node).is_none_or(|level| supports(PeerVersion::Level(level), feature))
+        let version =
+            self.peers.version(node).or_else(|| self.peers.visitor_versions.get(&node).copied());
+        version.is_none_or(|level| supports(PeerVersion::Level(level), feature))
     }
 
     fn ignores_users(&self, node: NodeId) -> bool {
@@ -132,8 +144,10 @@ impl Membership {
     /// control.
     pub(super) fn record_version(&mut self, from: NodeId, feature_level: u32) {
         if self.peers.detector(from).is_none() && !self.facts.facts().has_just_left(from) {
+            self.peers.visitor_versions.insert(from, feature_level);
             return;
         }
+        self.peers.visitor_versions.remove(&from);
         let before = self.peers.version(from);
         self.peers.set_version(from, feature_level);
         if before != self.peers.version(from) && self.ignores_users(from) {

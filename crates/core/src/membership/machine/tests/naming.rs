@@ -182,6 +182,9 @@ fn expelled_node_stops_coordinating() {
     let view = world.nodes[&id(3)].view.clone().expect("a published view");
     assert!(view.ring_as_member().is_some() && view.ring_as_coordinator().is_none());
     assert!(world.nodes[&id(3)].observations.contains(&MembershipObservation::Removed));
+    world.split(&[1, 2], &[3]);
+    world.run(Duration::from_mins(1));
+    assert_eq!(world.call(id(3), AdminRequest::Recover), Err(AdminError::NotMember));
 }
 
 fn all_are_up(world: &World) -> bool {

@@ -235,6 +235,19 @@ fn old_node_cannot_join_cluster_with_users() {
     assert!(observations.contains(&MembershipObservation::UsersIgnored(id(3))), "{observations:?}");
 }
 
+#[test]
+fn old_node_cannot_replace_member_of_cluster_with_users() {
+    let mut world = World::cluster(1, 3);
+    assert!(add(&mut world, 1).is_ok());
+    world.old_nodes.insert(id(9));
+    world.start_as("n3", id(9), &Flags { seeds: vec!["n1".into()], ..Flags::default() });
+    world.run(Duration::from_secs(5));
+    let change = crate::ring::StagedChange::ReplaceBy(id(9));
+    assert!(world.call(id(1), AdminRequest::Stage { node: id(3), change }).is_ok());
+    let result = world.commit(id(1), world.version(id(1)) + 1);
+    assert_refused(&result, |error| matches!(error, AdminError::UsersUnsupported { .. }));
+}
+
 /// An old version would treat the rows of typed objects as damaged.
 #[test]
 fn types_require_full_upgrade_and_block_old_joiners() {
