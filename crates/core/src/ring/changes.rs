@@ -106,7 +106,14 @@ pub(super) fn apply_changes(ring: &Ring, changes: &[Change]) -> Result<PlannedMe
     if regions.len() * usize::from(replicas) > MAX_REPLICAS.into() {
         return Err(PlanError::TooManyOwners { regions: regions.len(), replicas });
     }
-    if !regions.iter().any(|region| ring.is_complete_in(region.id)) {
+    // A cancellation can leave a region incomplete. It must still be able to go on if all complete ones are lost.
+    let has_lost_complete_regions = ring
+        .members
+        .iter()
+        .all(|(node, member)| dead.contains(node) || !ring.is_complete_in(member.region));
+    let may_stay =
+        |id| ring.is_complete_in(id) || has_lost_complete_regions && ring.region(id).is_some();
+    if !regions.iter().any(|region| may_stay(region.id)) {
         return Err(PlanError::NoRegionStays);
     }
     Ok(PlannedMembers { regions, members, removed, dead, replaced, rejoined, replicas })

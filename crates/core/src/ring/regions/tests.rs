@@ -99,3 +99,13 @@ fn names_are_lower_case_words() {
         assert!(Region::check_name(name).is_err(), "{name}");
     }
 }
+
+#[test]
+fn incomplete_region_stays_alone_only_if_the_other_is_dead() {
+    let mut ring = Ring { cache: RingCache::default(), ..second_region().ring };
+    ring.table[0].truncate(3);
+    let remove = |kind: StagedChange| plan(&ring, &[1, 2, 3, 4].map(|id| change(id, kind.clone())));
+    assert_eq!(remove(StagedChange::Leave).err(), Some(PlanError::NoRegionStays));
+    let table = remove(StagedChange::RemoveDead).expect("nothing else is left").ring.table;
+    assert!(table.iter().all(|owners| owners.len() == 3));
+}
