@@ -239,6 +239,17 @@ fn rescue_recovers_data_from_removed_node() {
     let response = first.send(&Request::get("/v1/kv/ledger/alone"));
     assert_eq!((response.status, &response.body[..]), (200, &b"n3 has it"[..]));
     assert_eq!(first.send(&Request::get("/v1/kv/ledger/before/0")).status, 404, "it stays deleted");
+
+    assert_success(&first.cli(&["delete", "ledger", "alone"]));
+    assert_success(&first.cli(&["cluster", "rescue", "--data", data]));
+    assert_eq!(
+        first.send(&Request::get("/v1/kv/ledger/alone")).status,
+        404,
+        "so does a rescued key"
+    );
+
+    let refusal = stderr(&Cluster::shared().nodes[0].cli(&["cluster", "rescue", "--data", data]));
+    assert!(refusal.contains("n3 was a member of another cluster"), "{refusal}");
 }
 
 #[test]

@@ -4,9 +4,9 @@
 //! them only in collection rounds (safety rule 13, collection). An unseen write can therefore be restored if
 //! its partition has had no round since the node was removed. Otherwise, it is doubtful.
 //!
-//! A plain version is restored as a new write ([`classify_version`]). A typed object's row keeps its dots, as
-//! if the node had rejoined after a network partition ([`Db::rescue`]). As a result, an increment counts only
-//! once even if it is rescued repeatedly, and a member that the cluster has removed stays removed.
+//! A row keeps its dots and stamps, as if the node had rejoined after a network partition ([`Db::rescue`]). As a
+//! result, an increment counts only once even if it is rescued repeatedly, and a value that the cluster has deleted
+//! stays deleted. Strong keys, and plain values for older nodes, are restored as new writes ([`classify_version`]).
 
 use stator_core::object::{Cell, ConflictRule, ObjectKey, ObjectState, Sibling, Writer};
 use stator_core::protocol::collect::CollectRound;
@@ -87,7 +87,9 @@ impl Db<'_> {
         row: &Seen,
         policy: DoubtfulPolicy,
     ) -> Result<RescueOutcome, Error> {
-        self.enable_types().await?;
+        if !row.state.entries().is_empty() {
+            self.enable_types().await?;
+        }
         retry(|| self.try_rescue(key, row, policy)).await
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use stator_core::encoded::EncodedState;
 use stator_core::hints::{Hint, HintKey};
-use stator_core::identity::NodeId;
+use stator_core::identity::{ClusterId, NodeId};
 use stator_core::object::{ObjectKey, ObjectState};
 use stator_core::protocol::store::{KeyRange, Keyspace, ScanItem, Store, StoreError};
 use stator_core::replica::{Rounds, StoreKey, decode_record};
@@ -24,6 +24,7 @@ const SCAN_BATCH_SIZE: usize = 64;
 /// A stopped node's objects, and the hints that it stored for other nodes.
 pub struct OfflineStore {
     pub name: String,
+    pub cluster: ClusterId,
     /// The number of objects and hints skipped so far because even their keys are unreadable.
     pub unreadable: u64,
     /// A gap in the store's log, if any. Writes in the gap are neither returned nor counted in `unreadable`.
@@ -81,6 +82,7 @@ impl OfflineStore {
         });
         Ok(Self {
             name,
+            cluster: ring.cluster,
             unreadable: 0,
             gap,
             node: identity.node,

@@ -1,8 +1,7 @@
 //! `stator cluster rescue`: copies data back into the cluster from a removed node that holds the only copy.
 //!
-//! [`classify_version`] decides which versions are safe to restore. Versions that the cluster may have
-//! deleted are skipped unless the operator passes `--with-doubtful`. Typed objects are instead sent row by
-//! row, and the receiving node makes that decision.
+//! The receiving node decides which rows are safe to merge. Those that the cluster may have deleted are skipped
+//! unless the operator passes `--with-doubtful`. For values that it can't merge, [`classify_version`] decides.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -70,6 +69,12 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
         let text =
             format!("{} is a member of the cluster, so its data is not lost", node_data.name);
         return Err(Failure::new(text).with_advice("start the node again"));
+    }
+    if !with_doubtful
+        && client.cluster_id().await?.is_some_and(|id| id != node_data.cluster.to_string())
+    {
+        return Err(Failure::new(format!("{} was a member of another cluster", node_data.name))
+            .with_advice("check --data and --endpoint; --with-doubtful copies its objects anyway, and may overwrite this cluster's"));
     }
     if let Some(gap) = node_data.gap {
         anstream::eprintln!("warning: {gap}; the rest is rescued");
@@ -142,7 +147,7 @@ impl Rescue {
         }
         let state = object.state.as_ref().map_err(Clone::clone)?;
         if has_typed_value(object, state, self.now) {
-            return self.merge(object, state).await;
+            return self.count_merge(self.merge(object, state).await);
         }
         let mut counts = RescueCounts::default();
         let live: Vec<(&Sibling, &Value)> = (state.siblings().iter())
@@ -150,6 +155,14 @@ impl Rescue {
             .collect();
         if live.is_empty() {
             return Ok(counts);
+        }
+        if !object.key.bucket().is_strong() && state.entries().is_empty() {
+            match self.merge(object, state).await {
+                // The nodes are too old, the row is too large, or the user lacks the `cluster` permission.
+                Err(ClientError::Problem(problem))
+                    if matches!(problem.status, 400 | 403 | 404 | 413) => {}
+                response => return self.count_merge(response),
+            }
         }
         let replicas = self.owners.copies(name).await?;
         let replicas: Vec<_> = replicas.iter().map(summarize).collect::<Result<_, _>>()?;
@@ -183,11 +196,18 @@ impl Rescue {
         &self,
         object: &OfflineObject,
         state: &ObjectState,
-    ) -> Result<RescueCounts, String> {
+    ) -> Result<RescueResponse, ClientError> {
         let row = Seen { round: object.round, generation: None, state: state.clone() };
         let mut request = RescueRequest::new(&object.key, &row);
         request.with_doubtful = self.with_doubtful;
-        match stator_backup::retry(|| self.client.rescue(&request)).await {
+        stator_backup::retry(|| self.client.rescue(&request)).await
+    }
+
+    fn count_merge(
+        &self,
+        response: Result<RescueResponse, ClientError>,
+    ) -> Result<RescueCounts, String> {
+        match response {
             Ok(RescueResponse::Known) => Ok(RescueCounts::default()),
             Ok(RescueResponse::Merged) => Ok(RescueCounts { restored: 1, doubtful: 0 }),
             Ok(RescueResponse::MayBeCounted) if self.with_doubtful => {

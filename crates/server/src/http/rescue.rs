@@ -1,4 +1,4 @@
-//! `POST /v1/cluster/rescue`: merges a typed object's row that exists only on a removed node.
+//! `POST /v1/cluster/rescue`: merges a row that exists only on a removed node.
 
 use axum::extract::Request;
 use base64::Engine;
@@ -36,6 +36,12 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
         let detail = format!("the body is not a row from `stator cluster rescue`: {cause}");
         Problem::new(kind::BODY_MALFORMED, detail)
     })?;
+    if row.state.entries().is_empty() && !api.backend.view().all_upgraded {
+        return Err(Problem::new(
+            kind::BODY_MALFORMED,
+            "older members can't merge a plain object: put it instead",
+        ));
+    }
     let result = api.db(DbOptions::default()).rescue(&key, &row, if_doubtful).await;
     let response = match result.map_err(Problem::from_write)? {
         RescueOutcome::Known => RescueResponse::Known,
@@ -51,8 +57,8 @@ fn parse(body: &[u8]) -> Result<(ObjectKey, Seen, DoubtfulPolicy), Box<dyn std::
     let decode = |text: &str| STANDARD.decode(text).map(Bytes::from);
     let key = ObjectKey::from_encoded_parts(decode(&request.name[0])?, decode(&request.name[1])?)?;
     let state = ObjectState::decode(&decode(&request.state)?)?;
-    if state.entries().is_empty() || key.bucket().is_strong() {
-        return Err("it is a plain object or a strong key".into());
+    if key.bucket().is_strong() {
+        return Err("it is a strong key".into());
     }
     let if_doubtful =
         if request.with_doubtful { DoubtfulPolicy::Merge } else { DoubtfulPolicy::Skip };

@@ -82,6 +82,19 @@ fn repeated_rescue_applies_increments_once() {
 }
 
 #[test]
+fn rescued_string_keeps_its_time() {
+    let pair = Pair::new();
+    pair.cluster.state().millis += 1_000;
+    for value in ["first", "second"] {
+        send(&pair.removed, &[&format!("SET k {value}")]);
+        assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), RescueOutcome::Merged);
+        assert_eq!(pair.cluster.command(0, "GET k"), Reply::text(value));
+    }
+    send(&pair.cluster, &["DEL k"]);
+    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), RescueOutcome::Known);
+}
+
+#[test]
 fn rescued_hash_keeps_expiry_and_newer_fields() {
     let pair = Pair::new();
     send(&pair.removed, &["HSET k a old b old", "HINCRBY k n 2", "EXPIRE k 1000"]);
