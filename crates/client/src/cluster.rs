@@ -303,8 +303,10 @@ impl Client {
 
     /// Fetches the cluster's id, or `None` if the node is too old to report it.
     pub async fn cluster_id(&self) -> Result<Option<String>, ClientError> {
-        let members: Value = self.fetch_json(Call::get("/v1/members".to_owned())).await?;
-        Ok(members["cluster"].as_str().map(str::to_owned))
+        match self.fetch_json::<Value>(Call::get("/v1/members".to_owned())).await {
+            Err(ClientError::Problem(problem)) if problem.status == 404 => Ok(None),
+            members => Ok(members?["cluster"].as_str().map(str::to_owned)),
+        }
     }
 
     /// Stages a change; nothing moves before a commit.

@@ -210,15 +210,19 @@ impl Route {
             return self.start_due_checks();
         }
         let (node, _) = self.current();
-        if let Ok(Ok(members)) = timer::timeout(MEMBERS_TIMEOUT, node.members()).await {
-            self.set_members(&node, &members);
+        let membership =
+            async { Some((node.members().await.ok()?, node.cluster_id().await.ok()?)) };
+        if let Ok(Some((members, cluster))) = timer::timeout(MEMBERS_TIMEOUT, membership).await {
+            self.set_members(&node, &members, cluster.as_deref());
         }
     }
 
-    fn set_members(&self, source: &Client, members: &[MemberDocument]) {
+    fn set_members(&self, source: &Client, members: &[MemberDocument], cluster: Option<&str>) {
         let members = members.iter().filter(|member| !member.is_joining() && !member.is_removed());
         let members = members.filter_map(|member| source.endpoint().of_member(&member.http).ok());
-        self.nodes.lock().set_members(&members.collect::<Vec<_>>(), Instant::now());
+        let mut nodes = self.nodes.lock();
+        nodes.set_members(&members.collect::<Vec<_>>(), Instant::now());
+        nodes.expect_cluster(cluster);
     }
 
     fn start_due_checks(self: &Arc<Self>) {
@@ -241,8 +245,7 @@ impl Route {
         let source = self.nodes.lock().discovery_source().clone();
         match fetch_membership(&source).await {
             Ok(Membership { members, cluster }) => {
-                self.set_members(&source, &members);
-                self.nodes.lock().expect_cluster(cluster.as_deref());
+                self.set_members(&source, &members, cluster.as_deref());
                 self.discovery.lock().cluster = cluster;
                 self.start_due_checks();
             }

@@ -193,6 +193,12 @@ impl Client {
         Self { failover: Some(Arc::new(failover)), ..self }
     }
 
+    /// Makes the node refuse requests unless it is in the cluster with this [id](Self::cluster_id). Use it for a discovered
+    /// address, which may lead elsewhere on the client's network.
+    pub fn with_cluster(self, id: Option<&str>) -> Self {
+        Self { cluster: id.and_then(|id| id.parse().ok()), ..self }
+    }
+
     /// Makes gets and listings wait until as many regions have their result as `region_confirms` demands of a write. Use
     /// it to decide that a write can be skipped.
     pub fn with_confirmed_reads(self) -> Self {

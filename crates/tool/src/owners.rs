@@ -47,6 +47,7 @@ impl Owners {
         for owner in &location.primaries {
             let Some(member) = self.members.get(&owner.id) else { continue };
             match member.replica(name).await {
+                Ok(copy) if copy.id != owner.id => {}
                 Ok(copy) if copy.counts => copies.push(copy),
                 Ok(copy) => {
                     reason = format!("{} is still being refilled: try again later", copy.name);

@@ -31,8 +31,9 @@ pub(super) async fn until_ended(
     version: u64,
     timeout: Duration,
 ) -> Result<ChangeOutcome, Failure> {
+    let cluster_id = client.cluster_id().await.ok().flatten();
     let mut nodes = VecDeque::from([client]);
-    add_endpoints(&mut nodes, endpoints.iter().cloned());
+    add_endpoints(&mut nodes, endpoints.iter().cloned(), None);
     let start = Instant::now();
     let (mut last_response, mut last_report) = (start, start);
     loop {
@@ -52,6 +53,7 @@ pub(super) async fn until_ended(
                 add_endpoints(
                     &mut nodes,
                     members.filter_map(|member| endpoint.of_member(&member.http).ok()),
+                    cluster_id.as_deref(),
                 );
                 if let Some(transition) = &cluster.transition {
                     progress(transition)
@@ -83,10 +85,14 @@ pub(super) async fn until_ended(
     }
 }
 
-fn add_endpoints(nodes: &mut VecDeque<Client>, endpoints: impl Iterator<Item = Endpoint>) {
+fn add_endpoints(
+    nodes: &mut VecDeque<Client>,
+    endpoints: impl Iterator<Item = Endpoint>,
+    cluster_id: Option<&str>,
+) {
     for endpoint in endpoints {
         if nodes.iter().all(|node| node.endpoint().authority() != endpoint.authority()) {
-            nodes.push_back(Client::new(endpoint));
+            nodes.push_back(Client::new(endpoint).with_cluster(cluster_id));
         }
     }
 }
