@@ -16,7 +16,6 @@ mod private_files;
 mod prompt;
 mod signals;
 mod traces;
-mod verify;
 
 use std::process::ExitCode;
 

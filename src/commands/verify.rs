@@ -3,11 +3,11 @@
 use serde_json::{Value, json};
 use stator_client::human::{counted, natural_order};
 use stator_tool::survey::SurveyEntry;
+use stator_tool::verify::{Reason, Verdict, wait_for_convergence};
 
 use crate::cli::VerifyArgs;
 use crate::failure::{CommandResult, Exit, Failure};
 use crate::output;
-use crate::verify::{Reason, Verdict, wait_for_convergence};
 
 /// The maximum number of partitions in the text output. `--json` lists them all.
 const MAX_LISTED_PARTITIONS: usize = 8;

@@ -10,6 +10,7 @@ use stator_client::{
 };
 use stator_core::quorum::{Level, QuorumOptions};
 use stator_tool::survey::{Survey, query_status};
+use stator_tool::verify::{Verdict, wait_for_convergence};
 use tokio::time::Instant;
 
 use crate::demo::cart::{CART, ensure, expect_value, fetch, new, options, put, text};
@@ -18,7 +19,6 @@ use crate::demo::processes::Cluster;
 use crate::demo::wait::{DEFAULT_TIMEOUT, poll_until};
 use crate::failure::Failure;
 use crate::output;
-use crate::verify::{Verdict, wait_for_convergence};
 
 /// How many carts are put while nodes are down.
 const GUEST_CARTS: usize = 40;

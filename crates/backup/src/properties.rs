@@ -101,7 +101,7 @@ pub(crate) fn scale_quorums(settings: &mut BucketSettings, new_n: u64) {
 }
 
 /// A numeric property. A quorum may also be a word, which is resolved against `n`.
-pub(crate) fn number(bucket: &BucketSettings, name: &str) -> Option<u64> {
+pub fn number(bucket: &BucketSettings, name: &str) -> Option<u64> {
     let (value, n) = (bucket.get(name)?, bucket.get("n").and_then(Value::as_u64));
     match value.as_str() {
         Some("one") => Some(1),

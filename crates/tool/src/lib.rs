@@ -6,6 +6,7 @@
 //! keys     keys as text
 //! text     sizes, lists of partitions and times to live as text
 //! survey   queries every member of a cluster for its status
+//! verify   whether the replicas agree, and whether a node can be stopped
 //! owners   the members' own copies of an object
 //! wire     connections to servers, plain or with TLS
 //! ```
@@ -15,4 +16,5 @@ pub mod keys;
 pub mod owners;
 pub mod survey;
 pub mod text;
+pub mod verify;
 pub mod wire;

@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use serde_json::json;
+use stator_backup::properties::number;
+use stator_client::human::name_list;
+use stator_client::{BucketDocument, Client};
+use stator_tool::verify::until_safe_to_stop;
 
 use crate::cli::Connection;
 use crate::failure::{CommandResult, Exit, Failure};
 use crate::output;
-use crate::verify::until_safe_to_stop;
 
 /// Reports the result through the exit status, and prints the reasons if the node can't be stopped.
 pub(super) async fn run(node: &str, timeout: Duration, connection: Connection) -> CommandResult {
@@ -30,5 +33,25 @@ pub(super) async fn run(node: &str, timeout: Duration, connection: Connection) -
     } else {
         output::line(&format!("{} should not be stopped now: {}", check.node, reasons.join("; ")))?;
     }
+    if is_safe {
+        warn_of_fragile_buckets(&client).await;
+    }
     Ok(if is_safe { Exit::Success } else { Exit::Failed })
+}
+
+/// These buckets can never spare a node, so they don't affect the exit status: an upgrade would wait for ever.
+async fn warn_of_fragile_buckets(client: &Client) {
+    let Ok(list) = client.buckets().await else { return };
+    let needs_all_replicas = |bucket: &&BucketDocument| {
+        ["r", "w", "pr", "pw", "dw"]
+            .iter()
+            .any(|quorum| number(bucket, quorum) >= number(bucket, "n"))
+    };
+    let fragile = list.buckets.iter().filter(needs_all_replicas);
+    let names = name_list(fragile.filter_map(|bucket| bucket.get("bucket")?.as_str()));
+    if !names.is_empty() {
+        anstream::eprintln!(
+            "warning: requests may fail meanwhile in the buckets whose quorums need all replicas: {names}"
+        );
+    }
 }

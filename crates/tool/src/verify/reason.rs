@@ -5,13 +5,13 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::output;
+use crate::text;
 use stator_client::human::{counted, name_list};
 
 /// A problem that prevents convergence. Nodes are given by name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
-pub(crate) enum Reason {
+pub enum Reason {
     /// The initially contacted node has no ring.
     NoRing,
     /// A member was unreachable or returned an error.
@@ -73,7 +73,7 @@ impl fmt::Display for Reason {
                 write!(f, "{} of {node} did not answer in time", counted(*shards, "shard"))
             }
             Self::Hints { node, owner, objects, bytes } => {
-                let size = output::size(*bytes);
+                let size = text::size(*bytes);
                 write!(f, "{node} holds {} for {owner} ({size})", counted(*objects, "hint"))
             }
             Self::CountingHints { node } => write!(f, "{node} is still counting its hints"),

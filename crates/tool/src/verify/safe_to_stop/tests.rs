@@ -1,5 +1,5 @@
+use crate::survey::SurveyEntry;
 use stator_client::{ClusterDocument, HintsDocument, NodeDocument};
-use stator_tool::survey::SurveyEntry;
 
 use super::*;
 
@@ -181,4 +181,13 @@ fn replica_with_quarantined_object_is_no_complete_copy() {
     let surveys = [survey([Some(damaged), Some(replica(ALL)), Some(replica(ALL))])];
     assert!(obstacle_messages(&surveys, "n3")[0].ends_with("n1 has not caught up"));
     assert!(obstacle_messages(&surveys, "n1").is_empty());
+}
+
+#[test]
+fn silent_node_is_no_copy_although_its_peers_still_list_it() {
+    let mut survey = survey([Some(replica(ALL)), Some(replica(ALL)), Some(replica(ALL))]);
+    survey.nodes[1].response = Err("timed out".to_owned());
+    let surveys = [survey];
+    assert!(obstacle_messages(&surveys, "n3")[0].ends_with("n2 can't be queried from here"));
+    assert!(obstacle_messages(&surveys, "n2").is_empty());
 }

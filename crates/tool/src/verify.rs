@@ -17,11 +17,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use stator_client::{Client, ClientError, Detail, NodeDocument, PartitionDocument};
-use stator_tool::survey::{Survey, SurveyEntry, query_all, query_status};
 use tokio::time::{Instant, sleep};
 
-pub(crate) use reason::Reason;
-pub(crate) use safe_to_stop::until_safe_to_stop;
+use crate::survey::{Survey, SurveyEntry, query_all, query_status};
+pub use reason::Reason;
+pub use safe_to_stop::until_safe_to_stop;
 
 /// The delay between polls of the cluster.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -29,25 +29,25 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// For each partition, the name and report of every node with a replica.
 type PartitionReports<'a> = BTreeMap<u32, Vec<(&'a str, &'a PartitionDocument)>>;
 
-pub(crate) struct Verdict {
+pub struct Verdict {
     /// What prevents convergence; empty once the cluster has converged.
-    pub(crate) reasons: Vec<Reason>,
-    pub(crate) nodes: Vec<SurveyEntry>,
+    pub reasons: Vec<Reason>,
+    pub nodes: Vec<SurveyEntry>,
     /// The newest ring that any node knows.
-    pub(crate) ring_version: u64,
-    pub(crate) partitions: u64,
-    pub(crate) elapsed: Duration,
+    pub ring_version: u64,
+    pub partitions: u64,
+    pub elapsed: Duration,
 }
 
 impl Verdict {
-    pub(crate) fn is_converged(&self) -> bool {
+    pub fn is_converged(&self) -> bool {
         self.reasons.is_empty()
     }
 }
 
 /// Polls the cluster until it converges or `timeout` expires. Fails only if the node that lists the members
 /// doesn't respond to the first request.
-pub(crate) async fn wait_for_convergence(
+pub async fn wait_for_convergence(
     client: &Client,
     timeout: Duration,
 ) -> Result<Verdict, ClientError> {

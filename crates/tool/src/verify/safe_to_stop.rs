@@ -10,11 +10,11 @@ use stator_client::human::counted;
 use stator_client::{
     Client, ClientError, Detail, MemberDocument, PartitionDocument, RegionDocument,
 };
-use stator_tool::survey::{Survey, query_status};
 use tokio::time::{Instant, sleep};
 
 use super::{POLL_INTERVAL, PartitionReports, node_reports, partition_reports};
-use crate::output;
+use crate::survey::{Survey, query_status};
+use crate::text;
 
 /// The minimum timeout if the cluster has old nodes (built from `55b3ce5`) that don't report which copies are
 /// in sync. The check then relies on matching Merkle roots, which can take several polls to observe under
@@ -23,16 +23,16 @@ const MIN_TIMEOUT_WITH_OLD_NODES: Duration = Duration::from_secs(10);
 
 /// The result of checking whether a node can be stopped.
 #[derive(Clone, Debug)]
-pub(crate) struct StopCheck {
-    pub(crate) node: String,
+pub struct StopCheck {
+    pub node: String,
     /// What prevents the stop; empty if nothing does.
-    pub(crate) obstacles: Vec<Obstacle>,
+    pub obstacles: Vec<Obstacle>,
 }
 
 /// Why a node should not be stopped yet. Nodes are given by name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
-pub(crate) enum Obstacle {
+pub enum Obstacle {
     /// Some partitions would be left with too few copies.
     TooFewCopies {
         partitions: usize,
@@ -73,7 +73,7 @@ impl fmt::Display for Obstacle {
                 causes.iter().try_for_each(|cause| write!(f, "; {cause}"))
             }
             Self::Hints { owner, objects, bytes } => {
-                let size = output::size(*bytes);
+                let size = text::size(*bytes);
                 write!(f, "it holds {} for {owner} ({size})", counted(*objects, "hint"))
             }
             Self::Moving { partitions } => {
@@ -85,7 +85,7 @@ impl fmt::Display for Obstacle {
 }
 
 /// Polls until the node can be stopped or `timeout` expires. Returns `None` if there is no such member.
-pub(crate) async fn until_safe_to_stop(
+pub async fn until_safe_to_stop(
     client: &Client,
     node: &str,
     timeout: Duration,
@@ -163,6 +163,8 @@ impl CopyTracker {
             // A refilled replica is complete a few seconds before it becomes readable, and doesn't count
             // until then. Nor does a replica with quarantined objects.
             let mut in_sync: BTreeSet<String> = in_sync;
+            // Peers still list a node for some 20 s after it has lost power.
+            in_sync.retain(|node| responsive.contains(&**node));
             for (node, _) in
                 replicas.iter().filter(|(_, replica)| !replica.counts || replica.set_aside > 0)
             {
@@ -228,7 +230,8 @@ fn too_few_copies(
         replicas.retain(|(node, _)| is_counted(node));
         let in_sync = &copies.in_sync[&partition];
         let owners = || replicas.iter().map(|(node, _)| *node);
-        if !owners().any(|node| node == target.name) && !in_sync.contains(&target.name) {
+        let mut listed = replicas.iter().flat_map(|(_, replica)| replica.in_sync.iter().flatten());
+        if !owners().any(|node| node == target.name) && !listed.any(|node| *node == target.name) {
             continue;
         }
         let wanted = replicas.iter().map(|(_, replica)| replica.wanted as usize).max().unwrap_or(0);
@@ -245,17 +248,22 @@ fn too_few_copies(
     }
     let (remaining, needed) = worst?;
     let others = members.clone().filter(|member| member.id != target.id);
-    let causes = others
-        .filter(|member| member.is_down() || lagging.contains(&*member.name))
-        .map(describe_cause);
+    let causes = others.filter_map(|member| {
+        let name = &member.name;
+        if member.is_down() {
+            Some(describe_downtime(member))
+        } else if lagging.contains(&**name) {
+            Some(format!("{name} has not caught up"))
+        } else {
+            let is_silent = node_reports(&survey.nodes).all(|(node, _)| node != name);
+            is_silent.then(|| format!("{name} can't be queried from here"))
+        }
+    });
     Some(Obstacle::TooFewCopies { partitions, left: remaining, needed, because: causes.collect() })
 }
 
-fn describe_cause(member: &MemberDocument) -> String {
+fn describe_downtime(member: &MemberDocument) -> String {
     let name = &member.name;
-    if !member.is_down() {
-        return format!("{name} has not caught up");
-    }
     let downtime = member.silent_ms.map(|downtime| {
         let duration = humantime::format_duration(Duration::from_secs(downtime / 1000));
         format!(" for {duration}")
