@@ -1,5 +1,8 @@
 //! Round trips through JSON Lines export and import.
 
+use std::io::Read;
+use std::process::Stdio;
+
 use serde_json::Value;
 
 use crate::harness::{Cluster, Node, Request, assert_success, json, stderr, stdout};
@@ -168,4 +171,30 @@ fn failed_export_keeps_previous_file() {
     node.kill();
     assert_eq!(node.cli(&export).status.code(), Some(1));
     assert_eq!(std::fs::read(&file).expect("it is still there"), before);
+}
+
+#[test]
+fn export_fails_if_its_bucket_is_dropped() {
+    let (_dir, node) = Node::standalone(&[]);
+    // More than a pipe holds, so that the export waits for its reader.
+    assert_eq!(node.send(&Request::put("/v1/kv/photos/1", "x".repeat(4 << 20))).status, 204);
+    let mut command = node.cli_command(&["export", "photos", "-"]);
+    let mut export = command
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("the binary was built");
+    export
+        .stdout
+        .as_mut()
+        .expect("it is piped")
+        .read_exact(&mut [0])
+        .expect("the export has begun");
+    assert_success(&node.cli(&["bucket", "drop", "photos", "--yes"]));
+    let output = export.wait_with_output().expect("it ends");
+    assert!(
+        !output.status.success() && stderr(&output).contains("photos was dropped"),
+        "{}",
+        stderr(&output)
+    );
 }

@@ -315,3 +315,21 @@ fn lost_region_is_reported_and_removed() {
     assert!(commit(eu).contains("this removes the region us"));
     assert_eq!(eu.send(&Request::put("/v1/kv/orders/new", "pear")).status, 204);
 }
+
+#[test]
+fn copy_and_backup_fail_without_a_region_that_acknowledges_writes_alone() {
+    let mut cluster = two_regions();
+    let backup = cluster.dir.path().join("backup").display().to_string();
+    let state = cluster.dir.path().join("copy").display().to_string();
+    let copy = ["bucket", "copy", "carts", "copied", "--state-file", &state];
+    assert_success(&cluster.nodes[0].cli(&copy));
+    cluster.nodes[2].kill();
+    cluster.wait_down(0, "n3");
+    for (command, cause) in [
+        (&copy[..], "may lack writes from other regions"),
+        (&["backup", &backup, "--wait", "1s"], "n3 can't be reached"),
+    ] {
+        let output = cluster.nodes[0].cli(command);
+        assert!(!output.status.success() && stderr(&output).contains(cause), "{}", stderr(&output));
+    }
+}

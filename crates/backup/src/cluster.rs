@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use stator_client::human::name_list;
 use stator_client::{Client, ClientError, Detail, NodeDocument, RegionDocument};
@@ -90,7 +91,10 @@ impl Cluster {
         }
         let (seed, seed_id, responses) = cached.survey_members().await?;
         let mut survey = Survey::clone(&cached.survey);
-        survey.distant = self.distant_members(&seed.regions().await?);
+        let regions = seed.regions().await?;
+        survey.distant = self.distant_members(&regions);
+        survey.required =
+            member_ids(regions.iter().filter(|region| regions.len() > 1 && region.replicas <= 1));
         survey.skips_distant = self.region.is_some();
         let mut others = Vec::new();
         let (mut reports, mut nodes, mut names) =
@@ -140,8 +144,7 @@ impl Cluster {
         let is_near = |region: &RegionDocument| {
             self.region.as_ref().map_or(region.is_local, |name| *name == region.name)
         };
-        let distant = regions.iter().filter(|region| !is_near(region));
-        distant.flat_map(|region| &region.members).filter_map(|id| parse_id(id)).collect()
+        member_ids(regions.iter().filter(|region| !is_near(region)))
     }
 
     /// Waits up to `max_wait` for every reachable node to receive its hints. A node that never catches up
@@ -162,6 +165,10 @@ impl Cluster {
 /// Whether the credentials were refused, which a retry can't fix.
 pub(crate) const fn is_denied(error: &ClientError) -> bool {
     matches!(error, ClientError::Problem(problem) if matches!(problem.status, 401 | 403))
+}
+
+fn member_ids<'a>(regions: impl Iterator<Item = &'a RegionDocument>) -> BTreeSet<NodeId> {
+    regions.flat_map(|region| &region.members).filter_map(|id| parse_id(id)).collect()
 }
 
 fn parse_id(text: &str) -> Option<NodeId> {
@@ -185,6 +192,29 @@ impl ClusterView {
         clients.next().filter(|_| self.survey.skips_distant && !reads_seed).unwrap_or(&self.seed)
     }
 
+    /// The nodes that may know more than [`Self::settings_source`], which may be cut off from its peers.
+    pub(crate) fn other_sources(&self) -> impl Iterator<Item = &Client> {
+        let source = self.settings_source().endpoint();
+        self.nodes
+            .values()
+            .map(|node| &node.client)
+            .filter(move |client| client.endpoint() != source)
+    }
+
+    /// The highest number of drops that any node knows for each bucket.
+    pub(crate) async fn bucket_drops(&self) -> Result<BTreeMap<Bytes, u64>, ClientError> {
+        let mut drops = self.settings_source().bucket_drops().await?;
+        let fetch =
+            async |client: &Client| timeout(TIMEOUT, client.bucket_drops()).await.ok()?.ok();
+        for (bucket, count) in
+            join_all(self.other_sources().map(fetch)).await.into_iter().flatten().flatten()
+        {
+            let highest = drops.entry(bucket).or_default();
+            *highest = count.max(*highest);
+        }
+        Ok(drops)
+    }
+
     fn is_younger_than(&self, age: Duration) -> bool {
         self.polled_at.is_some_and(|at| at.elapsed() < age)
     }
@@ -200,7 +230,10 @@ impl ClusterView {
             Err(error) => error,
         };
         for other in &self.others {
-            if let Ok(result) = survey_via(other).await {
+            // A member's address may lead to another cluster, for example outside a tunnel.
+            if let Ok(result) = survey_via(other).await
+                && parse_id(&result.1).is_some_and(|id| self.names.contains_key(&id))
+            {
                 return Ok(result);
             }
         }
@@ -247,10 +280,12 @@ impl ClusterView {
         let (behind, down): (BTreeSet<NodeId>, _) =
             nodes.iter().partition(|node| self.nodes.contains_key(node));
         let verb = if behind.len() == 1 { "is" } else { "are" };
+        let is_moving = self.nodes.values().any(|node| node.document.misplaced_hints);
+        let state =
+            if is_moving { "waiting for a ring change to end" } else { "not in sync or too slow" };
         let causes = [
             (!down.is_empty()).then(|| format!("{} can't be reached", self.format_names(&down))),
-            (!behind.is_empty())
-                .then(|| format!("{} {verb} not in sync or too slow", self.format_names(&behind))),
+            (!behind.is_empty()).then(|| format!("{} {verb} {state}", self.format_names(&behind))),
         ];
         causes.into_iter().flatten().collect::<Vec<_>>().join(", and ")
     }

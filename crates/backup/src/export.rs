@@ -211,6 +211,9 @@ impl Export {
             }
         }
         if outcome.is_ok() {
+            outcome = check_not_dropped(client, bucket, properties).await;
+        }
+        if outcome.is_ok() {
             for key in unseen {
                 let file = files::key_to_path(&key).map(|relative| dir.join(relative));
                 if file.is_ok_and(|file| file.is_file()) {
@@ -225,6 +228,24 @@ impl Export {
         writer.dir.close(outcome.is_ok()).await?;
         outcome
     }
+}
+
+/// Fails if the bucket was dropped since its properties were read, which makes a listing end early.
+async fn check_not_dropped(
+    client: &Client,
+    bucket: &[u8],
+    before: &BucketDocument,
+) -> Result<(), Failure> {
+    let after = files::retry(|| client.bucket(bucket)).await?;
+    let drops = |bucket| properties::number(bucket, "drops").unwrap_or(0);
+    if drops(&after) <= drops(before) {
+        return Ok(());
+    }
+    Err(Failure::new(format!(
+        "the export is incomplete, since {} was dropped meanwhile",
+        format_key(bucket)
+    ))
+    .with_advice("only a backup can bring its objects back"))
 }
 
 fn key_stream(keys: KeyStream) -> impl futures_util::Stream<Item = Result<Bytes, Failure>> {

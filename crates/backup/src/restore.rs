@@ -223,7 +223,15 @@ pub async fn restore_objects<P: Progress>(
                 }
             }
         }
-        heads.retain(|(name, _)| select(selectors, name));
+        for (name, _) in heads.extract_if(.., |(name, _)| !select(selectors, name)) {
+            // After `make-strong 0`, databases 0 and 16 share a bucket. Restoring one must not delete the other's keys.
+            let bucket = name.bucket().as_bytes();
+            if let Some(backup_keys) =
+                totals.contained.as_mut().filter(|_| bucket.starts_with(b"strong.redis."))
+            {
+                backup_keys.insert(bucket, name.key().as_bytes());
+            }
+        }
         let (mut heads, mut fatal_error) = (heads.into_iter(), None);
         // Track each object until its task ends, so that none goes uncounted.
         let (mut tasks, mut in_flight) = (JoinSet::new(), BTreeMap::new());

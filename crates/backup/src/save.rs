@@ -144,7 +144,7 @@ async fn copy_cluster(
             .with_advice("see `stator cluster status`"));
     };
     let members = snapshot.names.keys().map(|node| node.get()).collect();
-    let drops_at_start = snapshot.settings_source().bucket_drops().await?;
+    let drops_at_start = snapshot.bucket_drops().await?;
     let source = Source { now: Time::now(), partitions, members };
     let (draft, warnings) = start_draft(&job.target, source, previous_attempt).await?;
     {
@@ -177,7 +177,7 @@ async fn copy_cluster(
         return Err(incomplete_error(&missing, &snapshot));
     }
     job.outage.lock().await.record_progress(Reader::Settings);
-    let settings = settings::read(snapshot.settings_source()).await?;
+    let settings = settings::read(&snapshot).await?;
     let mut state = state.lock().await;
     let State { draft: Draft { backup, contents, .. }, copied_bytes, in_flight, .. } = &mut *state;
     if *in_flight > 0 {

@@ -5,6 +5,7 @@ use stator_client::Client;
 use stator_client::human::name_list;
 use stator_tool::failure::Failure;
 
+use crate::cluster::ClusterView;
 use crate::format::Drops;
 use crate::properties;
 
@@ -22,23 +23,32 @@ pub(crate) struct Settings {
     pub(crate) gaps: Vec<String>,
 }
 
-pub(crate) async fn read(client: &Client) -> Result<Settings, Failure> {
+/// Prefers a node that reaches a majority, since one that is cut off may have missed changes.
+pub(crate) async fn read(view: &ClusterView) -> Result<Settings, Failure> {
+    let (mut settings, mut others) =
+        (read_from(view.settings_source()).await?, view.other_sources());
+    while !settings.gaps.is_empty()
+        && let Some(client) = others.next()
+    {
+        settings =
+            read_from(client).await.ok().filter(|other| other.gaps.is_empty()).unwrap_or(settings);
+    }
+    let drops =
+        view.bucket_drops().await?.into_iter().map(|(bucket, count)| Drops { bucket, count });
+    Ok(Settings { drops: drops.collect(), ..settings })
+}
+
+async fn read_from(client: &Client) -> Result<Settings, Failure> {
     let list = client.buckets().await?;
     let defaults = properties::defaults(client).await?;
     let users = client.backup_settings().await?.users.unwrap_or_default();
-    let drops = client
-        .bucket_drops()
-        .await?
-        .into_iter()
-        .map(|(bucket, count)| Drops { bucket, count })
-        .collect();
     let strong_databases = client.strong_databases().await?;
-    let mut settings = Settings { users, drops, strong_databases, ..Settings::default() };
+    let mut settings = Settings { users, strong_databases, ..Settings::default() };
     for bucket in &list.buckets {
-        let is_one =
-            |name: &str| bucket.get(name).is_some_and(|value| *value == 1 || *value == "one");
+        let is_weak =
+            |name: &str| properties::number(bucket, name).is_some_and(|number| number <= 1);
         let name = bucket.get("bucket").and_then(Value::as_str).unwrap_or_default();
-        if ["n", "w", "dw"].into_iter().any(is_one) {
+        if ["n", "w", "dw"].into_iter().any(is_weak) {
             settings.weak_buckets.push(name.to_owned());
         }
         settings.buckets.push(properties::encode(bucket, &defaults));

@@ -156,7 +156,8 @@ impl PartitionCopy {
             return CopyAction::Send(node, CopyRequest::new(partition, round, CopyAsk::Leaves));
         }
         let has_no_sources = self.sources.as_ref().is_none_or(Vec::is_empty);
-        if has_no_sources || self.missing.len() > self.max_missing {
+        let lacks_required = !self.missing.is_disjoint(&self.survey.required);
+        if has_no_sources || lacks_required || self.missing.len() > self.max_missing {
             return CopyAction::Missing(self.missing.clone());
         }
         if !self.copied_leaves.is_empty() {

@@ -15,7 +15,7 @@ use stator_tool::keys::format_key;
 use tempfile::NamedTempFile;
 use tokio::sync::oneshot;
 
-use super::{interrupted, key_stream};
+use super::{check_not_dropped, interrupted, key_stream};
 use crate::progress::Progress;
 use crate::{files, line};
 
@@ -80,7 +80,9 @@ impl Export {
                 next = reads.next() => next,
                 Ok(signal) = &mut *stop => return Err(interrupted(signal)),
             };
-            let Some(next) = next else { return Ok(()) };
+            let Some(next) = next else {
+                return check_not_dropped(client, bucket, properties).await;
+            };
             progress.advance(1);
             match next? {
                 (_, Ok(Some(line))) => {

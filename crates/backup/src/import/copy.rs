@@ -67,6 +67,9 @@ impl BucketCopy {
             let mut is_last = !self.follow;
             loop {
                 let (started, is_first) = (Instant::now(), complete_until.get().is_none());
+                if is_last && !self.skip_repairs {
+                    repairs::wait_for_regions(&self.client, progress).await?;
+                }
                 match session.pass(is_first || is_last).await? {
                     Ok(()) if is_last => return Ok(()),
                     Err(incomplete) if is_last => return Err(incomplete),

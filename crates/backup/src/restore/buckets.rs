@@ -265,7 +265,9 @@ async fn raise_versions(
     if wanted > limit {
         differences.warnings.push(format!("the backup has versions or fences up to {max_version}, but new versions begin at {limit}: reset the fencing tokens that other systems remember"));
     }
-    for node in &survey.nodes {
+    for node in
+        survey.nodes.iter().filter(|node| !node.member.is_joining() && !node.member.is_removed())
+    {
         let name = &node.member.name;
         let prepare_error = |reason: String| {
             Failure::new(format!("{name} can't be prepared for strong keys: {reason}")).with_advice(

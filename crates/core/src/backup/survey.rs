@@ -30,6 +30,8 @@ pub struct Survey {
     pub distant: BTreeSet<NodeId>,
     /// Whether the distant members are not read at all.
     pub skips_distant: bool,
+    /// The members of regions with a single replica, which acknowledge writes alone. None of them may be missing.
+    pub required: BTreeSet<NodeId>,
 }
 
 impl Survey {

@@ -4,9 +4,10 @@
 use std::time::Duration;
 
 use stator_client::human::name_list;
-use stator_client::{Client, ClientError, Detail, RepairsDocument};
+use stator_client::{Client, ClientError, Detail, MemberDocument, RepairsDocument};
 use stator_tool::failure::Failure;
 use stator_tool::survey::query_status;
+use stator_tool::verify::wait_for_convergence;
 use tokio::time::{Instant, sleep};
 
 use crate::files;
@@ -17,6 +18,7 @@ const TIMEOUT: Duration = Duration::from_mins(2);
 /// Long enough to detect that a member which doesn't respond is down.
 const UNKNOWN_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const SKIP_ADVICE: &str = "once `stator verify` succeeds, run the copy again with --skip-repairs";
 
 /// Returns once each running member has been seen without pending repairs.
 pub(super) async fn wait(client: &Client, progress: &impl Progress) -> Result<(), Failure> {
@@ -54,9 +56,30 @@ pub(super) async fn wait(client: &Client, progress: &impl Progress) -> Result<()
     }
 }
 
+/// Waits until this region has the earlier writes of all others, since the feed covers only one region.
+pub(super) async fn wait_for_regions(
+    client: &Client,
+    progress: &impl Progress,
+) -> Result<(), Failure> {
+    let members = files::retry(|| client.all_members()).await?;
+    if members.len() <= files::retry(|| client.members()).await?.len() {
+        return Ok(());
+    }
+    progress.note("waiting for the writes of other regions");
+    let timeout =
+        if members.iter().any(MemberDocument::is_down) { Duration::ZERO } else { TIMEOUT };
+    let reason = match wait_for_convergence(client, timeout).await {
+        Ok(verdict) if verdict.is_converged() => return Ok(()),
+        Ok(verdict) => verdict.reasons[0].to_string(),
+        Err(error) => error.to_string(),
+    };
+    Err(Failure::new(format!("the copy may lack writes from other regions: {reason}"))
+        .with_advice(SKIP_ADVICE))
+}
+
 fn unchecked(reason: &str) -> Failure {
     Failure::new(format!("the copy may lack writes that still lie in hints: {reason}"))
-        .with_advice("once `stator verify` succeeds, run the copy again with --skip-repairs")
+        .with_advice(SKIP_ADVICE)
 }
 
 /// Returns `None` if the user may not do this.
