@@ -36,8 +36,12 @@ async fn disks(api: &ApiState) -> Result<Vec<(MemberStatus, DiskDocument)>, Prob
     Ok(members.filter_map(|(member, report)| Some((member, report?.disk?))).collect())
 }
 
+/// The disk space of an average replica, which compression may reduce.
 async fn replica_bytes(api: &ApiState) -> u64 {
-    LocalStatus::new(&api.backend.view(), &api.backend.inspect().await.total).replica_bytes
+    let shards = api.backend.inspect().await.total;
+    let bytes = LocalStatus::new(&api.backend.view(), &shards).replica_bytes;
+    let on_disk = api.backend.stats().store.disk_bytes.checked_div(shards.partitions.len() as u64);
+    on_disk.filter(|on_disk| *on_disk > 0).map_or(bytes, |on_disk| on_disk.min(bytes))
 }
 
 fn shortfall(
