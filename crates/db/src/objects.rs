@@ -188,7 +188,7 @@ impl Db<'_> {
         update: &Update,
         expiry: Expiry,
     ) -> Result<UpdateOutcome, Error> {
-        if !self.waits_for_regions(key.bucket()) {
+        if !self.needs_confirmed_reads() {
             return self.update(key, update, expiry).await;
         }
         let reads = ConfirmedReads::new(self);

@@ -3,6 +3,8 @@
 //! For example, a `DEL` times out after this region has stored its tombstone. The repeated `DEL` finds nothing to
 //! delete, but must not succeed until another region has that tombstone. Deleting again would also remove a concurrent
 //! write, so the tombstone is sent as it is ([`Change::confirmation`]).
+//!
+//! Nor may a request find its work done because a value has expired by this node's clock alone (rule 25).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +17,7 @@ use parking_lot::Mutex;
 use stator_core::access::Denied;
 use stator_core::coordinator::{distant_regions, region_confirms};
 use stator_core::membership::admin::AdminResult;
-use stator_core::object::{BucketName, ObjectKey};
+use stator_core::object::{BucketName, ObjectKey, ObjectState};
 use stator_core::protocol::members::IndexResponse;
 use stator_core::protocol::request::{
     ClientResult, ListEntry, ListPage, ListRequest, NewValue, Operation, Precedence, PutRequest,
@@ -24,7 +26,7 @@ use stator_core::protocol::request::{
 use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
 use stator_core::ring::view::View;
 use stator_core::time::{Instant, WallTime};
-use stator_core::types::{Change, Seen};
+use stator_core::types::{Change, Head, Seen};
 
 use crate::typed::TypedObject;
 use crate::{Db, Error, KeyLock, Node};
@@ -189,6 +191,10 @@ impl<'a> ConfirmedReads<'a> {
     }
 }
 
+fn has_several_regions(view: &View) -> bool {
+    view.ring.as_ref().is_some_and(|ring| ring.has_several_regions())
+}
+
 fn has_row(page: &ListPage, row: &ListEntry) -> bool {
     let index = page.entries.binary_search_by_key(&&row.position, |entry| &entry.position);
     index.is_ok_and(|index| page.entries[index].outline == row.outline)
@@ -196,11 +202,19 @@ fn has_row(page: &ListPage, row: &ListEntry) -> bool {
 
 impl Node for ConfirmedReads<'_> {
     fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientResult> {
-        if self.db.waits_for_regions(operation.bucket()) {
+        let response = if self.db.waits_for_regions(operation.bucket()) {
             self.execute(operation, timeout).boxed()
         } else {
             self.db.node.request(operation, timeout)
+        };
+        if self.db.node.view().dissenting_clock.is_none() {
+            return response;
         }
+        let check = |response: ClientResult| match &response {
+            Ok(Response::Get(read)) => self.db.check_undisputed(&read.state).and(response),
+            _ => response,
+        };
+        response.map(check).boxed()
     }
 
     fn unrestricted(&self) -> Option<Box<dyn Node + Send>> {
@@ -237,15 +251,30 @@ impl Node for ConfirmedReads<'_> {
 }
 
 impl Db<'_> {
+    /// Whether a write that reads first may need [`ConfirmedReads`].
     #[inline]
-    pub fn has_several_regions(&self) -> bool {
-        self.node.view().ring.as_ref().is_some_and(|ring| ring.has_several_regions())
+    pub fn needs_confirmed_reads(&self) -> bool {
+        let view = self.node.view();
+        has_several_regions(&view) || view.dissenting_clock.is_some()
+    }
+
+    /// Fails if a value has expired by this node's clock, but not by a dissenting one.
+    pub fn check_undisputed(&self, state: &ObjectState) -> Result<(), RequestError> {
+        let view = self.node.view();
+        if view.dissenting_clock.is_none() {
+            return Ok(());
+        }
+        let expiry = Head::from_state(state).row_expiry(state);
+        if expiry.is_some_and(|expiry| view.is_disputed(expiry, self.now())) {
+            return Err(RequestError::ClocksDisagree);
+        }
+        Ok(())
     }
 
     /// Whether writes to this bucket wait for other regions.
     pub(crate) fn waits_for_regions(&self, bucket: &BucketName) -> bool {
         let view = self.node.view();
-        self.has_several_regions()
+        has_several_regions(&view)
             && !bucket.is_strong()
             && region_confirms(&view, &view.bucket(bucket), &self.quorum) != Ok(1)
     }
@@ -253,6 +282,7 @@ impl Db<'_> {
     /// Confirms listed keys that a request skips because they are deleted or have expired. Like listing, this needs no
     /// read permission.
     pub async fn confirm_skipped(&self, entries: &[ListEntry]) -> Result<(), Error> {
+        entries.iter().try_for_each(|entry| self.check_undisputed(&entry.outline))?;
         if !entries.first().is_some_and(|entry| self.waits_for_regions(entry.key.bucket())) {
             return Ok(());
         }

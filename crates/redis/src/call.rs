@@ -52,7 +52,7 @@ impl Client<'_> {
         if call.is_strong() && (command.needs_draft)(arguments) && !call.arg(1).is_empty() {
             return Box::pin(call.run_atomically()).await;
         }
-        if command.access == Access::Writes && self.db.has_several_regions() {
+        if command.access == Access::Writes && self.db.needs_confirmed_reads() {
             return Box::pin(call.run_confirmed()).await;
         }
         call.run().await

@@ -293,6 +293,8 @@ async fn read_current(
     by_member: bool,
 ) -> Result<Option<Current>, Error> {
     let options = DbOptions::default();
+    // The position moves on, so a wrong `delete` would outlast the wrong clock.
+    api.db(options).check_undisputed(&reply.state)?;
     if !by_member {
         return Current::read(api, key, &reply, options).await;
     }

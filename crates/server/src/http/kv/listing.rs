@@ -202,6 +202,9 @@ impl Listing {
             entries.into_iter().partition(|entry| self.include.matches(entry, now));
         if self.confirms_removals {
             db.confirm_skipped(&skipped).await?;
+        } else if matches!(self.order, Order::Token(_)) {
+            // Exports rely on scans being complete.
+            skipped.iter().try_for_each(|entry| db.check_undisputed(&entry.outline))?;
         }
         self.entries.extend(entries);
         self.has_skipped = !skipped.is_empty();

@@ -141,6 +141,17 @@ fn requests_delete_nothing_while_clocks_disagree() {
         let update = Mutation::Update(other_field, Expiry::Never);
         assert!(drill.write(nodes[0], &keys[0].0, update).is_err());
         let _ = drill.get(nodes[0], &keys[1].0);
+        let removal =
+            Mutation::Update(Update::Fields([("field".into(), None)].into()), Expiry::Never);
+        assert!(drill.write(nodes[0], &keys[0].0, removal).is_err(), "it would have no effect");
+        for (key, _) in &keys {
+            let mut scan =
+                stator_db::KeyScan::new(key.bucket().clone(), key.key().as_bytes().clone(), None);
+            let flush = drill.call(nodes[0], async move |db| {
+                db.confirm_skipped(&scan.next_page(&db, 10).await?).await
+            });
+            assert!(flush.is_err(), "{key} would be skipped");
+        }
         let (string, expiry) = (keys[2].0.clone(), Expiry::At(drill.in_seconds(5_000)));
         assert!(
             drill.call(nodes[0], async move |db| db.set(string, "a".into(), expiry).await).is_err()
