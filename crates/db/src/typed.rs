@@ -143,6 +143,19 @@ impl<'a> TypedObject<'a> {
         range: &ScoreRange,
         positions: Positions,
     ) -> Result<Selection, Error> {
+        if positions.first >= 0 && positions.last < -1 {
+            // Count first, so that a trim such as `0 -1001` needn't keep the members that stay.
+            let counts = Box::pin(self.scan_by_score(range, Positions::NONE)).await?;
+            let indexes = positions.resolve(counts.range_count.unwrap_or_default());
+            let mut selection =
+                Box::pin(self.scan_by_score(range, Positions::page(indexes.start, indexes.len())))
+                    .await?;
+            // The set may have shrunk meanwhile.
+            selection
+                .members
+                .truncate(positions.resolve(selection.range_count.unwrap_or_default()).len());
+            return Ok(selection);
+        }
         let limit = positions.max_len().unwrap_or(usize::MAX);
         let (mut count, mut range_count) = (0, 0);
         let size = |(_, name): &Rank| MEMBER_BYTES + name.len();
@@ -163,7 +176,7 @@ impl<'a> TypedObject<'a> {
                 ranks.push(rank);
             }
             drop(scope);
-            if ranks.len() / 2 > limit {
+            if ranks.len() / 2 > limit || ranks.len() > limit && bytes > MAX_DOCUMENT_BYTES {
                 ranks = range.select(ranks, limit);
                 bytes = ranks.iter().map(size).sum();
             }

@@ -63,6 +63,8 @@ struct MemberIndex {
     /// The members in score order; `None` if the collection is unsorted or too large.
     ranks: Option<Ranks>,
     rank_bytes: usize,
+    /// The count at which the ranks became too large, or 0.
+    overflow_count: u64,
     last_used: Instant,
 }
 
@@ -78,6 +80,7 @@ impl MemberIndex {
             filter: Filter::new(Filter::MAX_WIDTH),
             ranks: (query.container == Container::Sorted).then(Ranks::new),
             rank_bytes: 0,
+            overflow_count: 0,
             last_used: Instant::default(),
         }
     }
@@ -161,7 +164,7 @@ impl MemberIndexes {
     /// Inserts an index, evicting others as needed. Returns `false` if there is no room for it.
     fn insert(&mut self, mut index: MemberIndex, now: Instant) -> bool {
         if index.bytes() > self.max_bytes {
-            (index.ranks, index.rank_bytes) = (None, 0);
+            (index.ranks, index.rank_bytes, index.overflow_count) = (None, 0, index.count);
         }
         while self.bytes + index.bytes() > self.max_bytes {
             let Some(victim) = self.victim_for(&index, now) else { return false };
@@ -217,7 +220,10 @@ impl MemberIndexes {
                 index.add(key, row, 1);
             }
         }
-        self.insert(index, now);
+        // Once the ranks fit again, the next query rebuilds the index.
+        if index.count >= index.overflow_count / 2 {
+            self.insert(index, now);
+        }
     }
 
     /// The rows that the next query of a collection has yet to index.
