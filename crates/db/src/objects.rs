@@ -226,9 +226,8 @@ impl Db<'_> {
             ..Write::new(self.now(), preconditions.condition, change)
         };
         if let Some(Idempotency { id, sent_at, .. }) = preconditions.idempotency {
-            if matches!(write.change, Change::Add { .. })
-                && Some(sent_at) < self.dropped_at(key.bucket())
-            {
+            // A drop forgets the ids of applied writes.
+            if Some(sent_at) < self.dropped_at(key.bucket()) {
                 return Err(TypeError::id_precedes_drop().into());
             }
             // This may be a retry of a write that was already applied.

@@ -156,7 +156,7 @@ pub enum TypeError {
 impl TypeError {
     /// The error for an increment that may repeat one from before its bucket was dropped.
     pub fn id_precedes_drop() -> Self {
-        let message = "the bucket was dropped after this increment's id was created, so the dropped counter may have included it: go on with a new writer or Idempotency-Key";
+        let message = "the bucket was dropped after this write's id was created, so the write may have been applied already: go on with a new writer or Idempotency-Key";
         Self::Invalid(message.to_owned())
     }
 
