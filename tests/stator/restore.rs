@@ -186,3 +186,20 @@ fn lww_bucket_gets_newest_sibling() {
     assert!(output.contains("1 object with several values"), "{output}");
     assert_eq!(other.send(&Request::get("/v1/kv/carts/mia")).body, b"newest");
 }
+
+#[test]
+fn field_whose_json_exceeds_the_value_limit_is_restored() {
+    let (dir, node) = Node::standalone(&["--max-object-bytes", "100000"]);
+    let (backup, field) =
+        (dir.path().join("backup").display().to_string(), "\u{1}".repeat(100_000));
+    let mut redis = Redis::connect(&node.resp);
+    assert_eq!(redis.call(&["HSET", "hash", "a", &field, "b", &field]), ":2");
+    assert_success(&node.cli(&["backup", &backup]));
+    assert_eq!(redis.command("DEL hash"), ":1");
+    assert_success(&node.cli(&["restore", &backup]));
+    for name in ["a", "b"] {
+        assert!(redis.call(&["HGET", "hash", name]) == field, "{name}");
+    }
+    let too_large = format!(r#"{{"set": {{"a": "{}"}}}}"#, "x".repeat(100_001));
+    assert_eq!(node.send(&Request::new("POST", "/v1/kv/maps/map").body(too_large)).status, 413);
+}

@@ -281,11 +281,25 @@ fn cursor_at(position: &ListPosition) -> u64 {
 /// The size of the largest name or text in an update.
 fn max_element_bytes(update: &Update) -> usize {
     let largest = match update {
-        Update::Set(Document::Register(bytes)) => Some(bytes.len()),
+        Update::Set(document) => Some(max_document_element_bytes(document)),
         Update::Members(members) => members.keys().map(Bytes::len).max(),
         Update::Fields(fields) | Update::Scores(fields) => fields
             .iter()
             .map(|(name, update)| name.len().max(update.as_ref().map_or(0, max_element_bytes)))
+            .max(),
+        _ => None,
+    };
+    largest.unwrap_or(0)
+}
+
+fn max_document_element_bytes(document: &Document) -> usize {
+    let largest = match document {
+        Document::Register(bytes) => Some(bytes.len()),
+        Document::Set(members) => members.iter().map(Bytes::len).max(),
+        Document::Sorted(scores) => scores.keys().map(Bytes::len).max(),
+        Document::Map(fields) => fields
+            .iter()
+            .map(|(name, value)| name.len().max(max_document_element_bytes(value)))
             .max(),
         _ => None,
     };

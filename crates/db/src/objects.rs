@@ -118,11 +118,11 @@ impl Db<'_> {
     /// Stores a value, replacing the versions that the context covers.
     pub async fn put(&self, put: Put) -> Result<PutResponse, Error> {
         let Put { key, context, mut value, expiry, precedence } = put;
-        self.check_size(value.bytes.len())?;
         value.metadata.expires_at = self.expires_at(key.bucket(), expiry);
         if json::is_typed(&value) {
             return Box::pin(self.put_typed(key, context, value)).await;
         }
+        self.check_size(value.bytes.len())?;
         self.put_row(key, context, NewValue::Value(value), precedence).await
     }
 

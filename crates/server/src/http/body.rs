@@ -70,6 +70,17 @@ pub(super) async fn read_object(
     read(api, headers, body, BodyLimit { max_size, kind: kind::OBJECT_TOO_LARGE }).await
 }
 
+/// Reads a typed value or update. Any field that Redis accepts must fit, or its backup couldn't be restored. JSON
+/// needs six bytes for a control character.
+pub(super) async fn read_typed(
+    api: &ApiState,
+    headers: &HeaderMap,
+    body: &mut Body,
+) -> Result<BufferedBody, Problem> {
+    let max_size = SizeLimit::new(7 * api.db(DbOptions::default()).size_limit().bytes);
+    read(api, headers, body, BodyLimit { max_size, kind: kind::OBJECT_TOO_LARGE }).await
+}
+
 /// Reads a batch's document. Reserves memory for its decoded content as well.
 pub(super) async fn read_batch(
     api: &ApiState,

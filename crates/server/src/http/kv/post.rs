@@ -32,7 +32,7 @@ pub(super) async fn post(api: &ApiState, key: ObjectKey, request: Request) -> Ha
         (Some(_), _) => Conditions::for_add(&key, &parts.headers)?,
         (None, Some(_)) => Conditions::parse(&key, &parts.headers)?,
     };
-    let buffered = body::read_object(api, &parts.headers, &mut body).await?;
+    let buffered = body::read_typed(api, &parts.headers, &mut body).await?;
     let expiry = || headers::expiry(&parts.headers, clock::now());
     let mutation = match (add, renew, &buffered.bytes[..]) {
         (Some(text), None, []) => Mutation::Add(parse_amount(text)?, expiry()?),

@@ -24,7 +24,11 @@ pub(super) async fn put(api: &ApiState, key: ObjectKey, request: Request) -> Han
     let options = params.db_options()?;
     api.db(options).check_quorum(&key).map_err(Problem::from_write)?;
     let (mut value, expiry) = value(&parts.headers, Bytes::new())?;
-    let buffered = body::read_object(api, &parts.headers, &mut body).await?;
+    let buffered = if stator_db::json::is_typed(&value) {
+        Box::pin(body::read_typed(api, &parts.headers, &mut body)).await?
+    } else {
+        body::read_object(api, &parts.headers, &mut body).await?
+    };
     value.bytes = buffered.bytes.clone();
     let mutation = Mutation::Put(value, expiry);
     let guard = conditions.into_preconditions(api, &parts.headers, &params, &mutation);
