@@ -76,8 +76,8 @@ features! {
     KeyRanges = Level(7),
     /// A sorted set's index counts the members in a range, and finds them by position.
     RankPositions = Level(7),
-    /// The minting replica checks a member's score before a trim removes it.
-    ConditionalTrims = Level(7),
+    /// The minting replica spares the updates that a trim, `GETDEL` or `RENAME` hasn't seen.
+    ConditionalRemovals = Level(7),
 }
 
 /// The format number of a data directory. A release refuses directories with a higher number than it knows

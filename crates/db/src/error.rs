@@ -79,6 +79,11 @@ impl Error {
         )
     }
 
+    /// Whether a write was refused because a collection round has passed since its read.
+    pub const fn is_stale_read(&self) -> bool {
+        matches!(self, Self::Request(RequestError::LaterRound(_)))
+    }
+
     /// Turns a refusal into a partial failure, for a call whose earlier steps have already written something.
     #[must_use]
     pub fn after_write(self) -> Self {

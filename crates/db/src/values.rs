@@ -1,6 +1,7 @@
 //! Single-valued keys, as Redis clients see them, in strong or last-write-wins buckets (safety rule 7).
 
 use bytes::Bytes;
+use stator_core::feature::Feature;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{Content, Metadata, ObjectKey, ObjectState, Value};
 use stator_core::protocol::request::{
@@ -8,7 +9,7 @@ use stator_core::protocol::request::{
 };
 use stator_core::strong::{Change, Condition, Refusal, Revision, Write};
 use stator_core::time::WallTime;
-use stator_core::types::{Head, Kind, TypeError, Update, has_rival_heads};
+use stator_core::types::{self, Head, Kind, TypeError, Update, has_rival_heads};
 
 use crate::typed::{self, TypedObject};
 use crate::{
@@ -30,7 +31,7 @@ pub struct Lookup {
 #[derive(Clone, Debug)]
 enum Seen {
     Plain(Option<SealedContext>),
-    Typed(Option<SealedContext>),
+    Typed(Box<GetResponse>),
     Strong(Revision),
 }
 
@@ -140,14 +141,14 @@ impl Db<'_> {
         expiry: Expiry,
     ) -> Result<(), Error> {
         let content = self.content(&key, bytes, expiry)?;
-        match current.seen {
+        let context = match current.seen {
             Seen::Strong(revision) => {
-                self.write_unless_changed(&key, revision, content.into()).await
+                return self.write_unless_changed(&key, revision, content.into()).await;
             }
-            Seen::Plain(context) | Seen::Typed(context) => {
-                self.put_row(key, context, content.into(), Precedence::Newest).await.map(drop)
-            }
-        }
+            Seen::Plain(context) => context,
+            Seen::Typed(head) => head.context,
+        };
+        self.put_row(key, context, content.into(), Precedence::Newest).await.map(drop)
     }
 
     /// Deletes a key, and returns whether it had a value. A missing key gets no tombstone.
@@ -165,12 +166,12 @@ impl Db<'_> {
             Lookup { seen: Seen::Plain(context), .. } => {
                 self.delete(key, context).await.map(|_| true)
             }
-            current => self.remove_observed(key, current).await.map(|()| true),
+            // A context can't record how many increments were seen, so omit it and let the coordinator read first.
+            _ => self.delete(key, None).await.map(|_| true),
         }
     }
 
-    /// Deletes the value that was read as `current`. A later write survives, unless `current` is a mergeable
-    /// typed object.
+    /// Deletes the value that was read as `current`. A later write survives.
     pub async fn remove_observed(&self, key: ObjectKey, current: Lookup) -> Result<(), Error> {
         match current.seen {
             _ if current.value.is_none() => Ok(()),
@@ -181,8 +182,9 @@ impl Db<'_> {
                 .put_row(key, context, NewValue::Tombstone, Precedence::AboveSeen)
                 .await
                 .map(drop),
-            // A context can't record how many increments were seen, so omit it and let the coordinator read
-            // first.
+            Seen::Typed(head) if self.node.view().all_support(Feature::ConditionalRemovals) => {
+                typed::put(self, key, types::Change::delete_seen(head.seen())).await.map(drop)
+            }
             Seen::Typed(_) => self.delete(key, None).await.map(drop),
         }
     }
@@ -199,6 +201,9 @@ impl Db<'_> {
             && let Some(expires_at) = expires_at
             && self.has_passed(expires_at)?
         {
+            if current.is_mergeable() {
+                return self.delete(key, None).await.map(|_| true);
+            }
             return self.remove_observed(key, current).await.map(|()| true);
         }
         let Some(mut value) = current.value else { return Ok(false) };
@@ -255,13 +260,18 @@ impl Db<'_> {
         to: ObjectKey,
     ) -> Result<bool, Error> {
         let Some(value) = source.value.clone() else { return Ok(false) };
-        match source.seen {
+        match &source.seen {
             Seen::Strong(_) => drop(self.write_if(&to, Condition::None, Change::Put(value)).await?),
             Seen::Plain(_) => {
                 self.put_row(to, None, NewValue::Value(value), Precedence::Newest).await?;
             }
-            Seen::Typed(_) => {
-                let object = TypedObject::read(self, from).await?;
+            Seen::Typed(head) => {
+                let mut object = TypedObject::new(self, from, (**head).clone());
+                // Members are listed under the newest head. A counter must be copied as it was seen, since a rename
+                // leaves later increments behind.
+                if has_members(&value) {
+                    object = TypedObject::read(self, from).await?;
+                }
                 let Some(document) = object.value(MAX_DOCUMENT_BYTES).await? else {
                     return Ok(false);
                 };
@@ -284,7 +294,7 @@ impl Db<'_> {
             }
             _ => None,
         };
-        Ok((value, Seen::Typed(object.reply.context)))
+        Ok((value, Seen::Typed(Box::new(object.reply))))
     }
 
     /// Applies `change` unless the key has changed since `revision`, in which case the other write wins.

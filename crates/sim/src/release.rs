@@ -107,7 +107,7 @@ impl Release {
             | ShardMessage::Changes { .. }
             | ShardMessage::ChangesResponse { .. } => Self::Second,
             ShardMessage::ForwardPut { body, .. } if let NewValue::Typed(change) = &body.value => {
-                if matches!(change.edits[..], [Edit::Trim(_)]) {
+                if matches!(change.edits[..], [Edit::Trim(_) | Edit::ClearSeen]) {
                     Self::Current
                 } else {
                     Self::Second

@@ -409,6 +409,47 @@ fn set_during_multi_step_command_is_not_lost() {
 }
 
 #[test]
+fn increment_during_getdel_or_rename_counts_once() {
+    for setup in ["INCRBY k 4", "SET k 4"] {
+        for line in ["GETDEL k", "RENAME k d"] {
+            for after in 0.. {
+                let node = SingleNode::new();
+                node.command(0, setup);
+                node.command(0, "INCR k");
+                node.state().operations = 0;
+                node.state().interruption = Some((after, 0, "INCRBY k 100"));
+                let reply = node.command(0, line);
+                if node.state().interruption.is_some() {
+                    assert!(after > 1, "{line} has several steps");
+                    break;
+                }
+                let taken = if reply == Reply::OK { node.command(0, "GET d") } else { reply };
+                let result = (taken, node.command(0, "GET k"));
+                let serial_results =
+                    [(Reply::text("105"), Reply::Null), (Reply::text("5"), Reply::text("100"))];
+                assert!(serial_results.contains(&result), "{setup}; {line}; {after}: {result:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn insertion_during_rename_is_not_lost() {
+    for after in 0.. {
+        let node = SingleNode::new();
+        node.command(0, "SADD k old");
+        node.state().operations = 0;
+        node.state().interruption = Some((after, 0, "SADD k new"));
+        assert_eq!(node.command(0, "RENAME k d"), Reply::OK);
+        if node.state().interruption.is_some() {
+            break;
+        }
+        assert_eq!(node.command(0, "SISMEMBER k old"), Reply::Integer(0), "after {after}");
+        assert_eq!(node.command(0, "SUNIONSTORE all k d"), Reply::Integer(2), "after {after}");
+    }
+}
+
+#[test]
 fn trim_spares_lifted_member() {
     for database in [0, STRONG] {
         for (trim, write, scores) in [

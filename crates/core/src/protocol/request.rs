@@ -70,6 +70,16 @@ pub enum Operation {
 }
 
 impl Operation {
+    /// Whether metrics and the audit log count this as a delete. A tombstone with a context counts as a put.
+    pub const fn is_delete(&self) -> bool {
+        match self {
+            Self::Put(put) => {
+                matches!(&put.value, NewValue::Typed(change) if change.is_delete_seen())
+            }
+            _ => matches!(self, Self::Delete { .. }),
+        }
+    }
+
     /// The partition that routes this operation to a shard.
     #[inline]
     pub fn partition(&self, partitions: PartitionCount) -> Partition {

@@ -32,6 +32,7 @@ const CLEAR_TAG: u8 = 0;
 const WRITE_TAG: u8 = 1;
 const CONFIRM_HEAD_TAG: u8 = 2;
 const TRIM_TAG: u8 = 3;
+const CLEAR_SEEN_TAG: u8 = 4;
 
 /// A write to one row of a typed object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -71,13 +72,15 @@ pub enum Edit {
     ConfirmHead(Container, Stamp),
     /// Clears the row of a sorted set's member, if its score is within these bounds.
     Trim(RangeInclusive<Score>),
+    /// Clears a head as it was in [`Change::seen`]. Later updates survive.
+    ClearSeen,
 }
 
 impl Edit {
     fn slot(&self) -> &Slot {
         match self {
             Self::Clear(slot) | Self::Write(slot, _) => slot,
-            Self::ConfirmHead(..) | Self::Trim(_) => &None,
+            Self::ConfirmHead(..) | Self::Trim(_) | Self::ClearSeen => &None,
         }
     }
 }
@@ -93,9 +96,18 @@ pub struct Minter<'a> {
 }
 
 impl Change {
-    /// Deletes the version of the object that a quorum read returned.
+    /// Deletes the version of the object that a quorum read returned, and any later one at the minting replica.
     pub fn delete(seen: Seen) -> Self {
         Self { seen: Some(seen), edits: vec![Edit::Clear(None)], ..Self::default() }
+    }
+
+    /// Deletes only the version that was read.
+    pub fn delete_seen(seen: Seen) -> Self {
+        Self { seen: Some(seen), edits: vec![Edit::ClearSeen], ..Self::default() }
+    }
+
+    pub const fn is_delete_seen(&self) -> bool {
+        matches!(self.edits.as_slice(), [Edit::ClearSeen])
     }
 
     /// Changes nothing, but waits until the put's quorums have a state that was read. The row need not be typed.
@@ -247,7 +259,10 @@ impl Change {
         // The edits of one slot are adjacent.
         let has_write = |edits: &&[Edit]| edits.iter().any(|edit| matches!(edit, Edit::Write(..)));
         let slots = self.edits.chunk_by(|a, b| a.slot() == b.slot()).filter(has_write);
-        if self.edits.len() > MAX_EDITS || slots.count() > MAX_ENTRIES {
+        if self.edits.len() > MAX_EDITS
+            || slots.count() > MAX_ENTRIES
+            || self.bytes() > MAX_ROW_BYTES
+        {
             return Err(TypeError::Full);
         }
         Ok(())
@@ -285,6 +300,10 @@ impl Change {
                 }
                 Edit::Trim(bounds) => {
                     editor.trim(bounds);
+                    Ok(())
+                }
+                Edit::ClearSeen => {
+                    editor.clear_seen();
                     Ok(())
                 }
             };
@@ -346,6 +365,7 @@ impl Change {
             put_slot(&mut out, edit.slot().as_ref());
             match edit {
                 Edit::Clear(_) => out.put_u8(CLEAR_TAG),
+                Edit::ClearSeen => out.put_u8(CLEAR_SEEN_TAG),
                 Edit::Write(_, cell) => {
                     out.put_u8(WRITE_TAG);
                     cell.encode(&mut out);
@@ -388,6 +408,7 @@ impl Change {
             let slot = read_slot(&mut reader)?;
             change.edits.push(match reader.byte()? {
                 CLEAR_TAG => Edit::Clear(slot),
+                CLEAR_SEEN_TAG => Edit::ClearSeen,
                 WRITE_TAG => Edit::Write(slot, Cell::decode(&mut reader)?),
                 CONFIRM_HEAD_TAG if let Cell::Head(container) = Cell::decode(&mut reader)? => {
                     Edit::ConfirmHead(container, Stamp::from_bits(reader.fixed_u64()?))

@@ -278,7 +278,7 @@ impl<'a> Updater<'a> {
         row: &ObjectState,
         floor: Stamp,
     ) -> Change {
-        let edit = if self.db.node.view().all_support(Feature::ConditionalTrims) {
+        let edit = if self.db.node.view().all_support(Feature::ConditionalRemovals) {
             Some(Edit::Trim(bounds.clone()))
         } else {
             let score = member_value(row, floor).map(|value| Score::from_value(&value));

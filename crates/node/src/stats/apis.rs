@@ -54,8 +54,8 @@ impl OperationKind {
     pub(crate) const fn from_operation(operation: &Operation) -> Self {
         match operation {
             Operation::Get { .. } => Self::Get,
-            Operation::Put(_) => Self::Put,
-            Operation::Delete { .. } => Self::Delete,
+            Operation::Put(_) if !operation.is_delete() => Self::Put,
+            Operation::Put(_) | Operation::Delete { .. } => Self::Delete,
             Operation::List(_) | Operation::Keys(_) | Operation::Changes(_) => Self::List,
             Operation::Strong(request) => match request.work {
                 Work::Read | Work::Repair => Self::Get,

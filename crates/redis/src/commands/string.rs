@@ -290,12 +290,17 @@ async fn getex(call: Call<'_>) -> CommandResult {
 
 /// `GETDEL key`.
 async fn getdel(call: Call<'_>) -> CommandResult {
-    let current = call.find_string().await?;
-    let reply = value_reply(&current);
-    if current.value.is_some() {
-        call.db.remove_observed(call.key()?, current).await?;
+    loop {
+        let current = call.find_string().await?;
+        let reply = value_reply(&current);
+        if current.value.is_none() {
+            return Ok(reply);
+        }
+        match call.db.remove_observed(call.key()?, current).await {
+            Err(error) if error.is_stale_read() => {}
+            result => return Ok(result.map(|()| reply)?),
+        }
     }
-    Ok(reply)
 }
 
 /// `APPEND key value`.

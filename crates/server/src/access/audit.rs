@@ -228,8 +228,8 @@ impl Audit {
         }
         let key = operation.key().expect("every write has a key");
         let action = match operation {
+            _ if operation.is_delete() => "delete",
             Operation::Put(_) => "put",
-            Operation::Delete { .. } => "delete",
             _ => "change",
         };
         let fields = json!({ "what": action, "object": key.to_string() });

@@ -47,6 +47,9 @@ fn required_permissions(operation: &Operation) -> &'static [Permission] {
             NewValue::Value(_) => &[Permission::Write],
             NewValue::Tombstone => &[Permission::Delete],
             NewValue::Typed(change) if change.is_confirmation() => &[Permission::Read],
+            NewValue::Typed(change) if change.is_delete_seen() => {
+                &[Permission::Read, Permission::Delete]
+            }
             // A typed update also needs read permission, because the response contains the value.
             NewValue::Typed(_) => &[Permission::Read, Permission::Write],
         },

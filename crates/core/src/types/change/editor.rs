@@ -129,6 +129,20 @@ impl Editor<'_, '_> {
         }
     }
 
+    /// Has the same result as a clear at a replica with only the seen state, followed by a merge.
+    pub(super) fn clear_seen(&mut self) {
+        let change = self.change;
+        let Some(seen) = &change.seen else { return };
+        let mut removed =
+            self.state.take_entries(|entry| change.has_seen(entry.dot) || entry.cell.is_marker());
+        // A later increment has replaced its run's entry, but the marker needs the total that was seen.
+        removed.extend_from_slice(seen.state.entries());
+        self.add_marker(None, removed, seen.state.newest_stamp());
+        if self.state.siblings().iter().all(|sibling| change.has_seen(sibling.dot)) {
+            self.clear_siblings();
+        }
+    }
+
     pub(super) fn trim(&mut self, bounds: &RangeInclusive<Score>) {
         if self.row().value(None).is_some_and(|value| bounds.contains(&Score::from_value(&value))) {
             self.clear(None);
