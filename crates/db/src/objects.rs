@@ -265,7 +265,11 @@ impl Db<'_> {
         // Keep the members that the context doesn't cover.
         let update = Update::with_members_of(document);
         self.prepare_update(&update).await?;
-        let delete_reply = self.delete(key.clone(), context).await?;
+        // A limit must refuse the put before it has deleted anything.
+        let adds_data = typed::check_members(self, &key, &update)? > 0;
+        let tombstone = if adds_data { NewValue::Replacement } else { NewValue::Tombstone };
+        let delete_reply =
+            self.put_row(key.clone(), context, tombstone, Precedence::Newest).await?;
         let expires_at = self.expires_at(key.bucket(), expiry);
         let inserted = typed::insert_as_sibling(self, &key, container, &update, expires_at).await;
         let outcome = inserted.map_err(Error::after_write)?;

@@ -213,6 +213,9 @@ impl Release {
 
 fn strip_unreleased_fields(message: &mut ShardMessage) {
     match message {
+        ShardMessage::ForwardPut { body, .. } if body.value == NewValue::Replacement => {
+            body.value = NewValue::Tombstone;
+        }
         ShardMessage::ListResponse { page: Some(page), .. } => page.evidence = None,
         ShardMessage::KeysResponse { page: Some(page), .. } => page.evidence = None,
         ShardMessage::ExchangeResponse { completeness, .. } => match completeness {

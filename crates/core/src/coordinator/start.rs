@@ -5,7 +5,6 @@
 use crate::identity::NodeId;
 use crate::object::Generation;
 use crate::object::ObjectKey;
-use crate::protocol::effect::DiskLevel;
 use crate::protocol::message::ShardMessage;
 use crate::protocol::request::{
     ClientRequestId, ListRequest, NewValue, Precedence, PutRequest, RequestError,
@@ -117,8 +116,7 @@ fn should_forward(request: &PutRequest, ring: &Ring, cx: &StepContext<'_>) -> bo
         |&node: &NodeId| node != me && cx.peers.is_healthy(cx.view, cx.now.instant, node);
     let has_healthy_peer = primaries.iter().any(is_healthy);
     if primaries.contains(&me) {
-        let is_disk_full = cx.disk >= DiskLevel::Reserve && request.value.needs_space();
-        return is_disk_full && has_healthy_peer;
+        return !cx.disk.fits(request) && has_healthy_peer;
     }
     let mode = request.quorum.mode.or(properties.mutable.quorum.mode).unwrap_or_default();
     let is_fallback = mode == QuorumMode::Sloppy

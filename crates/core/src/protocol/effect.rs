@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::identity::NodeId;
-use crate::object::{BucketName, Generation, StoreKey};
+use crate::object::{BucketName, Generation, ObjectKey, StoreKey};
 use crate::protocol::mark::Mark;
 use crate::protocol::message::{Purpose, RequestId, ShardMessage};
 use crate::protocol::observe::Observation;
 use crate::protocol::query::{Query, QueryId, QueryResponse};
 use crate::protocol::request::{
-    ClientRequest, ClientRequestId, ClientResult, Operation, StrongRequest,
+    ClientRequest, ClientRequestId, ClientResult, Operation, PutRequest, StrongRequest,
 };
 use crate::protocol::store::{Batch, Warmup};
 use crate::ring::RingVersion;
@@ -192,6 +192,18 @@ pub enum DiskLevel {
 }
 
 impl DiskLevel {
+    /// Whether a delete of this key fits. A tombstone is as large as its key, so long ones could use up the room that the
+    /// store needs to free any space.
+    pub fn fits_tombstone(self, key: &ObjectKey) -> bool {
+        const MAX_CRITICAL_KEY_BYTES: usize = 1024;
+        self < Self::Critical || key.key().as_bytes().len() <= MAX_CRITICAL_KEY_BYTES
+    }
+
+    /// Whether a node may mint this put.
+    pub fn fits(self, put: &PutRequest) -> bool {
+        self < Self::Reserve || !put.value.needs_space() && self.fits_tombstone(&put.key)
+    }
+
     /// The free space below which a disk with this reserve is [`Self::Low`].
     pub const fn low_threshold(reserve_bytes: u64) -> u64 {
         reserve_bytes.saturating_add(reserve_bytes / 2)

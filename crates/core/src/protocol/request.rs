@@ -208,6 +208,9 @@ pub enum NewValue {
     Value(Value),
     /// Deletes the object.
     Tombstone,
+    /// A tombstone that precedes the members of a typed put. A full disk or bucket refuses it like a value, so that the
+    /// old object stays.
+    Replacement,
     /// Changes a row of a typed object. Such a put has no context.
     Typed(Box<Change>),
 }
@@ -217,7 +220,7 @@ impl NewValue {
     pub fn bytes(&self) -> usize {
         match self {
             Self::Value(value) => value.bytes.len(),
-            Self::Tombstone => 0,
+            Self::Tombstone | Self::Replacement => 0,
             Self::Typed(change) => change.bytes(),
         }
     }
@@ -231,7 +234,7 @@ impl NewValue {
 
     /// Whether the write adds data, as opposed to only deleting it.
     pub fn needs_space(&self) -> bool {
-        matches!(self, Self::Value(_)) || self.bytes() > 0
+        matches!(self, Self::Value(_) | Self::Replacement) || self.bytes() > 0
     }
 }
 
@@ -495,7 +498,7 @@ pub enum RequestError {
     /// A strong write was retried too late, or after too many other writes, to be deduplicated. The retry
     /// wrote nothing.
     #[error(
-        "this write is too old to deduplicate and may already have been applied: this attempt wrote nothing, and retrying won't help. Read the object to check"
+        "this write is too old to deduplicate and may already have been applied: this attempt wrote nothing, and retrying won't help. Read the object to check. If this was the first attempt, the client's clock is slow"
     )]
     Forgotten,
     /// A read received too few responses before its deadline.

@@ -143,7 +143,7 @@ impl Write<'_> {
     ) -> Result<(ObjectState, Dot, Context), MintError> {
         let content = match self.value {
             NewValue::Value(value) => Content::Value(value),
-            NewValue::Tombstone => Content::Tombstone,
+            NewValue::Tombstone | NewValue::Replacement => Content::Tombstone,
             NewValue::Typed(change) => {
                 let state = merge_seen(state, &change, self.is_read_stale)?;
                 if self

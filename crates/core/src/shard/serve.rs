@@ -101,7 +101,7 @@ impl Shard {
         if incoming.round < self.shared.replica.rounds.get(incoming.partition) {
             return Some(Err(ReplicateRefusal::EarlierRound));
         }
-        if self.is_disk_full_for(incoming.purpose, state) {
+        if self.is_disk_full_for(incoming.purpose, state) || !self.shared.disk.fits_tombstone(key) {
             return Some(Err(ReplicateRefusal::DiskReserve));
         }
         let (request, partition) = (incoming.request, incoming.partition);
@@ -173,7 +173,7 @@ impl Shard {
     }
 
     /// Whether a state must be refused because it contains a value and the disk is down to its reserve.
-    /// Deletes are always accepted. Repairs are accepted as long as the engine has room to compact.
+    /// Repairs are accepted as long as the engine has room to compact.
     fn is_disk_full_for(&self, purpose: Purpose, state: &EncodedState) -> bool {
         match self.shared.disk {
             DiskLevel::Enough | DiskLevel::Low => return false,

@@ -92,6 +92,16 @@ pub(crate) async fn trim(
     retry(|| updater.update_members(Container::Sorted)).await
 }
 
+/// Checks each member against the limits of a row. Returns the size of the values that the update writes.
+pub(crate) fn check_members(db: &Db<'_>, key: &ObjectKey, update: &Update) -> Result<usize, Error> {
+    let check = |name| {
+        let change = row_change(update, &name);
+        change.check()?;
+        db.check_value(key.bucket(), change.bytes()).map(|()| change.bytes())
+    };
+    member_names(update).into_iter().map(check).sum()
+}
+
 /// Refuses a put of another type than the data that was written since its context was read, because the two can't merge.
 pub(crate) async fn check_put_kind(
     db: &Db<'_>,
@@ -171,16 +181,14 @@ impl<'a> Updater<'a> {
             Update::Set(document) => &Update::with_members_of(document.clone()),
             other => other,
         };
-        let (names, mut adds_data, mut row_bytes) = (member_names(update), false, 0);
-        for name in &names {
-            let change = row_change(update, name);
-            change.check()?;
-            self.db.check_value(self.key.bucket(), change.bytes())?;
-            adds_data |= change.bytes() > 0;
-            if container != Container::Set {
-                row_bytes += MEMBER_BYTES / 2 + change.bytes();
-            }
-        }
+        let (names, value_bytes) =
+            (member_names(update), check_members(self.db, self.key, update)?);
+        let adds_data = value_bytes > 0;
+        let row_bytes = if container == Container::Set {
+            0
+        } else {
+            names.len() * (MEMBER_BYTES / 2) + value_bytes
+        };
         // Reserve memory for the written rows, because the returned values are slices that keep them alive.
         self.db.budget.reserve(row_bytes).await?;
         // A replace raises the floor, which removes all old members, so their rows need not be read.

@@ -46,6 +46,7 @@ fn required_permissions(operation: &Operation) -> &'static [Permission] {
         Operation::Put(put) => match &put.value {
             NewValue::Value(_) => &[Permission::Write],
             NewValue::Tombstone => &[Permission::Delete],
+            NewValue::Replacement => &[Permission::Write, Permission::Delete],
             NewValue::Typed(change) if change.is_confirmation() => &[Permission::Read],
             NewValue::Typed(change) if change.is_delete_seen() => {
                 &[Permission::Read, Permission::Delete]

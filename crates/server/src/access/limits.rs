@@ -12,7 +12,7 @@ use stator_core::admission::Class;
 use stator_core::membership::admin::AdminRequest;
 use stator_core::object::BucketName;
 use stator_core::protocol::request::{
-    ClientResult, NewValue, Operation, RequestError, Response, StrongOutcome,
+    ClientResult, Operation, RequestError, Response, StrongOutcome,
 };
 use stator_core::strong::{Change, Condition, Work};
 
@@ -130,11 +130,11 @@ impl Admission {
 
     async fn check(&self, operation: &Operation) -> Result<(), Denied> {
         self.client.authorize_operation(operation)?;
-        let (bucket, value_bytes) = (operation.bucket(), stored_bytes(operation));
-        self.client.check_value(bucket, value_bytes.unwrap_or(0))?;
+        let bucket = operation.bucket();
+        let added_bytes = stored_bytes(operation).filter(|_| !self.shrinks(operation));
+        self.client.check_value(bucket, added_bytes.unwrap_or(0))?;
         self.admit(|| [(bucket.clone(), 1)].into())?;
         let limits = self.client.node.view().access.limits.get(bucket).map(|(limits, _)| *limits);
-        let added_bytes = value_bytes.filter(|_| !self.shrinks(operation));
         let Some(max_bytes) = added_bytes.and(limits).and_then(|limits| limits.stored_bytes) else {
             return Ok(());
         };
@@ -161,8 +161,7 @@ impl Admission {
 /// yields `Some(0)`, since its key still takes up space.
 fn stored_bytes(operation: &Operation) -> Option<u64> {
     match operation {
-        Operation::Put(put) => Some(put.value.bytes() as u64)
-            .filter(|bytes| *bytes > 0 || matches!(put.value, NewValue::Value(_))),
+        Operation::Put(put) => put.value.needs_space().then(|| put.value.bytes() as u64),
         Operation::Strong(request) if let Work::Write(write) = &request.work => {
             Some(write.change.bytes()).filter(|bytes| {
                 *bytes > 0 || matches!(write.change, Change::Put(_) | Change::Add { .. })

@@ -9,6 +9,7 @@ mod collections;
 mod conversion;
 mod counters;
 mod expiry;
+mod full_disk;
 mod large_store;
 mod last_copy;
 mod ranks;

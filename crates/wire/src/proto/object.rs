@@ -40,7 +40,7 @@ impl From<&NewValue> for ContentMessage {
         Self {
             kind: Some(match value {
                 NewValue::Value(value) => ContentKind::Value(value.into()),
-                NewValue::Tombstone => ContentKind::Tombstone(()),
+                NewValue::Tombstone | NewValue::Replacement => ContentKind::Tombstone(()),
                 NewValue::Typed(change) => ContentKind::Typed(change.encode()),
             }),
         }

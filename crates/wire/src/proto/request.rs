@@ -4,7 +4,7 @@ use stator_core::object::context::SealedContext;
 use stator_core::object::{Generation, ObjectState, VersionCounts};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::request::{
-    Evidence, ListEntry, ListPage, ListPosition, ListRequest, MemberListing, Precedence,
+    Evidence, ListEntry, ListPage, ListPosition, ListRequest, MemberListing, NewValue, Precedence,
     PutRequest, PutResponse, ReplicaCounts,
 };
 
@@ -28,6 +28,7 @@ impl From<&PutRequest> for PutRequestMessage {
             value: Some((&request.value).into()),
             quorum: Some((&request.quorum).into()),
             is_above_seen: request.precedence == Precedence::AboveSeen,
+            is_replacement: request.value == NewValue::Replacement,
         }
     }
 }
@@ -39,7 +40,10 @@ impl TryFrom<PutRequestMessage> for PutRequest {
         Ok(Self {
             key: object_key("put_request.key", message.bucket, message.key)?,
             context: message.context.map(SealedContext::new),
-            value: required("put_request.value", message.value)?.try_into()?,
+            value: match required("put_request.value", message.value)?.try_into()? {
+                NewValue::Tombstone if message.is_replacement => NewValue::Replacement,
+                value => value,
+            },
             quorum: required("put_request.quorum", message.quorum)?.try_into()?,
             precedence: if message.is_above_seen {
                 Precedence::AboveSeen

@@ -5,7 +5,6 @@
 use crate::bucket::BucketProperties;
 use crate::coordinator::tally::Thresholds;
 use crate::identity::NodeId;
-use crate::protocol::effect::DiskLevel;
 use crate::protocol::request::{PutRequest, RequestError};
 use crate::quorum::{QuorumMode, QuorumSettings, WriteQuorum};
 use crate::ring::transfer::{Epoch, Placement};
@@ -78,7 +77,7 @@ pub(super) fn plan_write<'r>(
     let properties = view.bucket(request.key.bucket());
     let (mut serving, mut other) =
         write_replicas(&placement, view.region, partition, &properties, &request.quorum)?;
-    if cx.disk >= DiskLevel::Reserve && request.value.needs_space() {
+    if !cx.disk.fits(request) {
         return Err(RequestError::DiskReserve);
     }
     let minter = check_minter(view.me, partition, &mut serving, other.as_mut(), |node| {

@@ -87,7 +87,7 @@ impl ParsedRequest {
         check_no_quorum(&quorum)?;
         let change = match value {
             NewValue::Value(value) => Change::Put(value),
-            NewValue::Tombstone => Change::Delete,
+            NewValue::Tombstone | NewValue::Replacement => Change::Delete,
             NewValue::Typed(_) => {
                 return Err(TypeError::Invalid("a strong key has no rows".to_owned()).into());
             }

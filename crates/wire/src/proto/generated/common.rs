@@ -121,6 +121,8 @@ pub(crate) struct PutRequestMessage {
     pub(crate) quorum: ::core::option::Option<QuorumMessage>,
     #[prost(bool, tag = "6")]
     pub(crate) is_above_seen: bool,
+    #[prost(bool, tag = "7")]
+    pub(crate) is_replacement: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct PutResponseMessage {
