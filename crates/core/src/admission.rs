@@ -558,7 +558,7 @@ impl<T> AdmissionQueue<T> {
         self.concurrency.record_success(permit.started_at, now, permit.deadline);
     }
 
-    /// Panics if the bookkeeping is inconsistent. RingCache all lanes, so it is meant for tests and simulation.
+    /// Panics if the bookkeeping is inconsistent. It scans all lanes, so it is meant for tests and simulation.
     pub fn check_invariants(&self) {
         for (index, user) in self.users.iter().enumerate() {
             assert_eq!(user.queued, user.lanes.iter().map(|lane| lane.entries.len()).sum());

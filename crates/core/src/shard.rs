@@ -312,7 +312,7 @@ impl Shard {
         self.parking.take_resumed().map(|input| Input::Resumed(Box::new(input)))
     }
 
-    /// The number of inputs that wait for the disk. RingCache them, so it is meant for tests and simulation.
+    /// The number of inputs that wait for the disk. It scans them, so it is meant for tests and simulation.
     pub fn parked_count(&self) -> usize {
         self.parking.len()
     }
@@ -365,7 +365,7 @@ impl Shard {
     }
 
     /// Panics if the shard's bookkeeping is inconsistent, which must never happen regardless of inputs or
-    /// disk faults. RingCache the caches and queues, so it is meant for tests and simulation.
+    /// disk faults. It scans the caches and queues, so it is meant for tests and simulation.
     pub fn check_invariants(&self) {
         self.shared.check_invariants();
         self.parking.check_invariants();
