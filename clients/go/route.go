@@ -333,6 +333,11 @@ func (a *attempts) exchange(ctx context.Context, req request) response {
 			return response{lost: &noResponse{cause: lost.cause, timedOut: lost.timedOut}}
 		}
 	}
+	// A node that responds may still be cut off from its peers, so leave time for a retry.
+	work = min(work, min(a.limit(a.timeout)/2, maxSettling)-upload)
+	if deadline, ok := ctx.Deadline(); ok {
+		work = min(work, time.Until(deadline)/2-upload)
+	}
 	// Bytes in the socket's buffer show no progress, so an upload may outlast the timeout.
 	overtime := upload
 	if upload/maxUploadTimeouts > a.timeout {

@@ -75,6 +75,18 @@ func TestFrozenNodeGetsOnlyAShareOfTheContextsTime(t *testing.T) {
 	}
 }
 
+func TestLargeUpdateGetsOnlyHalfOfTheContextsTime(t *testing.T) {
+	client := connect(t, "127.0.0.1:1", "127.0.0.1:2")
+	timeouts := recordAttempts(client)
+	*timeouts = append(*timeouts, 0) // No node is frozen.
+	ctx, cancel := context.WithTimeout(background, 8*time.Second)
+	defer cancel()
+	client.route.newAttempts(ctx, long).send(ctx, request{method: http.MethodPost, members: 1000})
+	if len(*timeouts) != 3 || (*timeouts)[2] > 4*time.Second {
+		t.Fatal(*timeouts)
+	}
+}
+
 func TestLargeUploadProbesFirstAndGetsMoreTime(t *testing.T) {
 	client := connect(t, "127.0.0.1:1", "127.0.0.1:2")
 	timeouts := recordAttempts(client)

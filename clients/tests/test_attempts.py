@@ -298,18 +298,21 @@ def test_an_id_has_the_time_of_the_nodes_if_all_are_ahead(language, leads, expec
     assert round((int(ids[0].replace("-", "")[:12], 16) - began) / day) == expected
 
 
-def test_a_large_update_gets_the_whole_timeout_at_a_node_that_responds(language, name):
-    requests, names = [], [str(number) for number in range(26_000)]
+@pytest.mark.parametrize(("timeout", "seconds"), [(16, 8), (28, 10)])
+def test_a_large_update_gets_more_time_but_leaves_some_for_a_retry(language, name, timeout, seconds):
+    requests, names = [], [str(number) for number in range(3000)]
 
     def respond(request):
-        requests.append(request)
+        requests.append((request.command, round(int(request.headers.get("stator-deadline", 0)) / 1000)))
         request.response_headers["stator-time"] = 0
         return 200, {}
 
+    def has_deadlines():
+        requests.clear()
+        with two_nodes(language, respond, timeout=timeout) as db:
+            db.set(name, "set").add(*names)
+            db.map(name, "map").remove(*names)
+        return requests == [("GET", 0), ("POST", seconds)] * 2
+
     language.set_clock(0)
-    with two_nodes(language, respond, timeout=256) as db:
-        db.set(name, "set").add(*names)
-        db.map(name, "map").remove(*names)
-    assert [request.command for request in requests] == ["GET", "POST"] * 2
-    for update in requests[1::2]:
-        assert round(int(update.headers["stator-deadline"]) / 1000 - len(update.body) / (16 << 10)) == 256
+    assert despite_stalls(has_deadlines), requests

@@ -346,7 +346,9 @@ export class Attempts {
       const probe = await this.#route.exchange(this.node, MEMBERS, this.#limit(shareMs));
       if (probe instanceof NoResponse) return new NoResponse(probe.message, false, probe.timedOut);
     }
-    shareMs = Math.max(shareMs, workMs);
+    // A node that responds may still be cut off from its peers, so leave time for a retry.
+    const maxWorkMs = Math.min(this.#limit(this.#timeoutMs) / 2, MAX_SETTLING_MS) - uploadMs;
+    shareMs = Math.max(shareMs, Math.min(workMs, maxWorkMs));
     // Bytes in the socket's buffer show no progress, so an upload may outlast the timeout.
     const overtimeMs = Math.min(uploadMs, MAX_UPLOAD_TIMEOUTS * this.#timeoutMs);
     const timeoutMs = this.#limit(shareMs) + overtimeMs;

@@ -322,6 +322,8 @@ class Attempts:
             probe = yield from self._route.exchange(self.node, MEMBERS, self._limit(share))
             if isinstance(probe, NoResponse):
                 return replace(probe, maybe_sent=False)
+        # A node that responds may still be cut off from its peers, so leave time for a retry.
+        work = min(work, min(self._limit(self._timeout) / 2, MAX_SETTLING) - upload)
         # Bytes in the socket's buffer show no progress, so an upload may outlast the timeout.
         share, overtime = self._limit(max(share, work)), min(upload, MAX_UPLOAD_TIMEOUTS * self._timeout)
         timeout, self._expiry = share + overtime, None
