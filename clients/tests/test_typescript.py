@@ -275,6 +275,20 @@ def test_a_batch_that_is_closed_midway_names_its_keys(run):
     """)
 
 
+def test_a_batch_works_if_a_proxy_drops_the_accept_header(run):
+    run("""
+        let requests = 0;
+        const client = await mock((request, response) => {
+          assert.ok(++requests <= 2);
+          const options = { method: "POST", headers: { "content-type": "application/json" }, agent: false };
+          request.pipe(http.request(process.env.STATOR_ENDPOINT + request.url, options, (body) => body.pipe(response)));
+        });
+        await client.bucket(name).putMany({ a: 1, b: 2 }, { contexts: {} });
+        const entries = await client.bucket(name).getMany(["a", "b"]);
+        assert.deepEqual([entries.get("a").value, entries.get("b").value], [1, 2]);
+    """)
+
+
 def test_bytes_and_negative_zero_are_kept(run):
     run("""
         const [photos, buffer] = [db.bucket(name, { codec: stator.BYTES }), Buffer.from("a")];

@@ -137,8 +137,8 @@ function decodeValues(item: Item): Item {
 
 function itemsIn(line: Buffer): Item[] {
   try {
-    // If a proxy drops the Accept header, one line has all results.
-    const document = JSON.parse(line.toString()) as Item | { results: Item[] };
+    // If a proxy drops the Accept header, the lines are those of a JSON document, with commas between the results.
+    const document = JSON.parse(line.toString().replace(/,\n$/, "")) as Item | { results: Item[] };
     return "status" in document ? [document] : [...document.results];
   } catch {
     return []; // A proxy may turn a cut connection into a proper end.
