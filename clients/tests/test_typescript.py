@@ -386,6 +386,17 @@ def test_the_to_json_of_bigints_applies_only_to_json_values(run):
     """)
 
 
+def test_the_to_json_of_bigints_changes_no_stored_number(run):
+    run("""
+        BigInt.prototype.toJSON = function () { return this.toString(); };
+        const [texts, id] = [db.bucket(name, { codec: stator.TEXT }), 1234567890123456789n];
+        await texts.put("key", `{"id":${id},"n":1}`);
+        await db.bucket(name).update("key", (value) => ({ ...value, n: 2 }));
+        assert.equal((await texts.get("key")).value, `{"id":${id},"n":2}`);
+        assert.equal(await db.counter(name, "counter").add(id), id);
+    """)
+
+
 def test_the_largest_timeout_overflows_no_timer(run):
     run("""
         process.on("warning", ({ name }) => assert.notEqual(name, "TimeoutOverflowWarning"));

@@ -28,10 +28,11 @@ function decimalOf(text: string): { digits: string; exponent: number } {
   return { digits: padded.slice(0, end), exponent: end && Number(power) - fraction.length + padded.length - end };
 }
 
-function parseNumber(text: string): number | bigint | PreciseNumber {
+function parseNumber(text: string, bigints = true): number | bigint | PreciseNumber {
   const number = Number(text);
-  if (!/[.eE]/.test(text)) return Number.isSafeInteger(number) ? number : BigInt(text);
-  return printsAs(number, text) ? number : new PreciseNumber(text);
+  if (/[.eE]/.test(text)) return printsAs(number, text) ? number : new PreciseNumber(text);
+  if (Number.isSafeInteger(number)) return number;
+  return bigints ? BigInt(text) : new PreciseNumber(text);
 }
 
 /** Whether the shortest text of `number` has the same magnitude as `text`. */
@@ -50,8 +51,8 @@ function endOfString(document: string, start: number): number {
   }
 }
 
-/** Like `JSON.parse`, with a bigint for an unsafe integer and a `PreciseNumber` for a decimal that would be rounded. */
-export function parse(document: string): unknown {
+/** Like `JSON.parse`, with a `PreciseNumber` for what would be rounded. With `bigints`, an unsafe integer is a bigint. */
+export function parse(document: string, { bigints = true } = {}): unknown {
   const rounded: unknown = JSON.parse(document);
   if (!MAYBE_INEXACT.test(document)) return rounded;
   // In Node.js 20 a reviver can't see a number's text, so those numbers pass through it as marked strings.
@@ -69,7 +70,7 @@ export function parse(document: string): unknown {
   }
   if (copied === 0) return rounded;
   return JSON.parse(marked + document.slice(copied), (_, value: unknown) =>
-    typeof value === "string" && value.startsWith(mark) ? parseNumber(value.slice(mark.length)) : value,
+    typeof value === "string" && value.startsWith(mark) ? parseNumber(value.slice(mark.length), bigints) : value,
   );
 }
 

@@ -35,7 +35,8 @@ export function json<T>(): Codec<T> {
   return {
     contentType: "application/json",
     encode: stringify,
-    decode: (bytes) => parse(utf8.decode(bytes)) as T,
+    // An application's `toJSON` would change a stored number that an update writes back as a bigint.
+    decode: (bytes) => parse(utf8.decode(bytes), { bigints: !("toJSON" in BigInt.prototype) }) as T,
   };
 }
 
