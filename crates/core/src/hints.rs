@@ -216,8 +216,7 @@ impl Hints {
         self.stored.write(&hint_key, None, writer.commits, writer.out);
     }
 
-    /// Deletes a damaged hint that is not counted. If it stayed and became readable again, it could revive an object
-    /// whose tombstone was collected meanwhile (rule 13).
+    /// Deletes a damaged hint. Its size is unknown, so its partition must be counted again.
     pub fn remove_damaged(
         &mut self,
         hint_key: &HintKey,
@@ -226,8 +225,6 @@ impl Hints {
     ) {
         self.actors.retire(hint_key);
         self.stored.write(hint_key, None, commits, out);
-        let description = format!("the hint at {hint_key:?}");
-        out.push(Effect::Observe(Observation::Damaged { description }));
     }
 
     /// Reads and merges all hints for an object. Fails if any of them is damaged, since the result would be

@@ -291,6 +291,7 @@ impl Shard {
         if !self.shared.undecided.is_empty() {
             self.repair_undecided(env);
         }
+        self.shared.replica.restore_released(env.store, env.out);
         self.shared.replica.quarantine_suspects(env.store, env.out);
         self.prober.record_sent(first_effect, &mut self.witness, &mut self.shared, env);
         self.adjust_budget(env);

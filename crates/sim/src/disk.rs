@@ -287,6 +287,12 @@ impl Disk {
         exists && self.damaged.insert((Keyspace::Objects, key.clone()))
     }
 
+    /// Makes all rows readable again, as after a passing I/O error.
+    #[cfg(test)]
+    pub fn clear_damage(&mut self) {
+        self.damaged.clear();
+    }
+
     #[cfg(test)]
     pub fn corrupt_hints(&mut self) {
         let hints = self.visible[keyspace_index(Keyspace::Hints)].keys();

@@ -60,6 +60,11 @@ impl HintIndex {
         for (_, hint) in &page.hints {
             self.add(partition, hint);
         }
+        // An I/O error looks like damage, and may pass.
+        for owner in page.damaged.iter().filter_map(HintKey::owner) {
+            self.counts.entry((partition, owner)).or_default().objects += 1;
+            self.total.objects += 1;
+        }
         if let Some(next) = &page.next {
             self.cursors.insert(partition, next.clone());
         } else {

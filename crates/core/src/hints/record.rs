@@ -62,6 +62,10 @@ impl HintKey {
         &self.0
     }
 
+    pub fn owner(&self) -> Option<NodeId> {
+        Some(NodeId::new(u64::from_be_bytes(self.0.get(16..24)?.try_into().ok()?)))
+    }
+
     /// The key range of these tokens, starting after `after` if given.
     pub(super) fn range(tokens: TokenRange, after: Option<&Self>) -> KeyRange {
         let (first, last) = tokens;
@@ -86,8 +90,7 @@ pub(super) fn encode(hint: &Hint) -> Bytes {
 
 impl Hint {
     pub fn decode(hint_key: &HintKey, value: &Bytes) -> Result<Self, DecodeError> {
-        let owner = hint_key.0.get(16..24).and_then(|bytes| bytes.try_into().ok());
-        let owner = NodeId::new(u64::from_be_bytes(owner.ok_or(DecodeError::Truncated)?));
+        let owner = hint_key.owner().ok_or(DecodeError::Truncated)?;
         let mut reader = Reader::new(value.clone());
         let stored_at = WallTime::from_millis(reader.fixed_u64()?);
         let key = reader.name()?;

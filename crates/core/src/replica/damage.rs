@@ -116,6 +116,33 @@ impl Replica {
         // quarantined.
         self.actors.retire(&partition);
         // The leaf's sum is now wrong, even if the object was already quarantined.
+        self.invalidate_leaf(store_key, partition, leaf, out);
+        self.quarantine.insert(store_key, name, partition, damaged, &mut self.commits, out);
+    }
+
+    /// Recomputes the leaves of released objects. After a passing I/O error, a row is readable again without any write
+    /// that would put it back into its tree.
+    #[inline]
+    pub fn restore_released(&mut self, store: &dyn ReadStore, out: &mut Effects) {
+        if self.quarantine.released.is_empty() {
+            return;
+        }
+        for store_key in std::mem::take(&mut self.quarantine.released) {
+            if let Some((partitions, token)) = self.trees.partitions().zip(store_key.token()) {
+                let leaf = LeafIndex::for_token(partitions, token);
+                self.invalidate_leaf(&store_key, partitions.partition_of(token), leaf, out);
+            }
+        }
+        self.recompute_dirty_leaves(store);
+    }
+
+    fn invalidate_leaf(
+        &mut self,
+        store_key: &StoreKey,
+        partition: Partition,
+        leaf: LeafIndex,
+        out: &mut Effects,
+    ) {
         let tree = self.trees.get_mut(partition);
         for tree in tree.into_iter().chain(self.scrub.tree_covering(partition, store_key)) {
             tree.mark_dirty(leaf);
@@ -125,7 +152,6 @@ impl Replica {
         if !snapshot_batch.is_empty() {
             self.commits.write(snapshot_batch, out);
         }
-        self.quarantine.insert(store_key, name, partition, damaged, &mut self.commits, out);
     }
 
     /// Heals a damaged object by merging the other owners' states with any local writes since it was

@@ -40,6 +40,8 @@ pub(crate) struct Quarantine {
     objects: BTreeMap<StoreKey, QuarantineEntry>,
     /// Damaged objects that a scan has met in this step, and that are not quarantined yet.
     pub(super) suspects: RefCell<Vec<StoreKey>>,
+    /// The objects that were released in this step.
+    pub(super) released: Vec<StoreKey>,
     /// Whether a placeholder was loaded. Looking for one takes a hash, which most requests can skip.
     has_placeholders: bool,
     damaged_count: u64,
@@ -207,7 +209,7 @@ impl Quarantine {
 
     /// Records the name of a quarantined object when it is read or written. An object without a name can't be
     /// healed.
-    pub(super) fn learn_name(
+    pub(crate) fn learn_name(
         &mut self,
         store_key: &StoreKey,
         key: &ObjectKey,
@@ -237,6 +239,16 @@ impl Quarantine {
         commits: &mut CommitQueue,
         out: &mut Effects,
     ) -> Ticket {
+        self.released.push(store_key.clone());
+        self.remove(store_key, commits, out)
+    }
+
+    fn remove(
+        &mut self,
+        store_key: &StoreKey,
+        commits: &mut CommitQueue,
+        out: &mut Effects,
+    ) -> Ticket {
         self.objects.remove(store_key);
         self.healed_count += 1;
         let mut batch = Batch::new();
@@ -256,18 +268,26 @@ impl Quarantine {
             batch.delete(Keyspace::Objects, store_key.as_bytes().clone());
             commits.write(batch, out);
         }
-        self.release(store_key, commits, out);
+        self.remove(store_key, commits, out);
     }
 
-    /// Discards an object that no other owner has, unless a read or write has named it meanwhile.
+    /// Discards an object that no other owner has, unless it has been named or has become readable meanwhile.
     pub(crate) fn discard_unnamed(
         &mut self,
         store_key: &StoreKey,
+        store: &dyn ReadStore,
         commits: &mut CommitQueue,
         out: &mut Effects,
     ) {
-        if self.objects.get(store_key).is_some_and(|entry| entry.name.is_none()) {
-            self.discard(store_key, commits, out);
+        if self.objects.get(store_key).is_none_or(|entry| entry.name.is_some()) {
+            return;
+        }
+        match store.get(Keyspace::Objects, store_key.as_bytes()) {
+            Ok(Some(record)) if let Ok((key, _)) = decode_record(store_key, &record) => {
+                self.learn_name(store_key, &key, commits, out);
+            }
+            Ok(_) | Err(StoreError::Corrupt { .. }) => self.discard(store_key, commits, out),
+            Err(_) => {}
         }
     }
 

@@ -5,16 +5,19 @@
 //! many hints for another owner that is still down, so the number scanned per step is limited.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::partition_of;
-use crate::hints::{Hint, HintKey, HintWriter, warm_count, warm_page};
+use crate::hints::{Hint, HintKey, HintPage, HintWriter, warm_count, warm_page};
 use crate::identity::NodeId;
 use crate::peers::delivery::{Delivery, DeliveryReason};
-use crate::protocol::effect::Scan;
+use crate::protocol::effect::{Effect, Scan};
+use crate::protocol::observe::Observation;
 use crate::protocol::store::ReadPriority;
 use crate::replica::Waiter;
 use crate::ring::Ring;
 use crate::step::StepContext;
+use crate::time::Instant;
 use crate::token::Partition;
 
 /// Number of hints read per page.
@@ -23,6 +26,8 @@ const HINTS_PER_PAGE: usize = 64;
 pub(super) const MAX_HINTS_PER_STEP: usize = 256;
 /// Maximum number of hints counted per step after startup.
 pub(super) const MAX_COUNTED_PER_STEP: usize = 512;
+/// How long a hint must stay unreadable before it is deleted. It may be a write's only copy, and an I/O error may pass.
+const DAMAGE_TIMEOUT: Duration = Duration::from_mins(30);
 
 /// The position of the scan for one owner's hints.
 #[derive(Clone, Debug, Default)]
@@ -38,7 +43,7 @@ enum ScanOutcome {
     /// The owner's in-flight limit was reached. Completed deliveries free up capacity.
     AtCapacity,
     StepLimit,
-    Damaged,
+    DeletedDamaged,
 }
 
 /// The progress of counting and delivering a shard's hints.
@@ -49,6 +54,35 @@ pub(super) struct Handoff {
     /// The owner that was served first in the previous budget slice, for round-robin scheduling.
     first_owner: Option<NodeId>,
     is_counted: bool,
+    damaged: DamagedHints,
+}
+
+/// When each hint that is still unreadable was first found so.
+#[derive(Clone, Debug, Default)]
+struct DamagedHints(BTreeMap<HintKey, Instant>);
+
+impl DamagedHints {
+    /// Reports a page's new damage, and deletes the hints whose damage has lasted. Returns whether it deleted any.
+    fn on_page(&mut self, page: &HintPage, cx: &mut StepContext<'_>) -> bool {
+        for (hint_key, _) in &page.hints {
+            self.0.remove(hint_key);
+        }
+        let (now, mut has_deleted) = (cx.now.instant, false);
+        for hint_key in &page.damaged {
+            let found_at = *self.0.entry(hint_key.clone()).or_insert_with(|| {
+                let minutes = DAMAGE_TIMEOUT.as_secs() / 60;
+                let description = format!("the hint at {hint_key:?}, which is deleted unless it can be read within {minutes} minutes");
+                cx.out.push(Effect::Observe(Observation::Damaged { description }));
+                now
+            });
+            if now.since(found_at) >= DAMAGE_TIMEOUT {
+                self.0.remove(hint_key);
+                cx.hints.remove_damaged(hint_key, &mut cx.replica.commits, cx.out);
+                has_deleted = true;
+            }
+        }
+        has_deleted
+    }
 }
 
 impl Handoff {
@@ -83,10 +117,8 @@ impl Handoff {
                     return;
                 };
                 // An empty partition also costs a read.
-                remaining = remaining.saturating_sub(page.hints.len().max(1));
-                for hint_key in page.damaged {
-                    cx.hints.remove_damaged(&hint_key, &mut cx.replica.commits, cx.out);
-                }
+                remaining =
+                    remaining.saturating_sub((page.hints.len() + page.damaged.len()).max(1));
             }
         }
         self.is_counted = true;
@@ -122,9 +154,16 @@ impl Handoff {
             if cursor.partition != Some(partition) {
                 cursor = Cursor { partition: Some(partition), after: None };
             }
-            let outcome = send_partition(owner, partition, ring, &mut cursor, &mut remaining, cx);
-            if outcome == ScanOutcome::Damaged {
-                // The damaged hint's size is unknown, so count again. That also deletes it.
+            let outcome = send_partition(
+                owner,
+                partition,
+                ring,
+                &mut cursor,
+                &mut remaining,
+                &mut self.damaged,
+                cx,
+            );
+            if outcome == ScanOutcome::DeletedDamaged {
                 cx.hints.index.reset(partition);
                 self.is_counted = false;
             } else if outcome != ScanOutcome::Done {
@@ -179,6 +218,7 @@ fn send_partition(
     ring: &Ring,
     cursor: &mut Cursor,
     remaining: &mut usize,
+    damaged: &mut DamagedHints,
     cx: &mut StepContext<'_>,
 ) -> ScanOutcome {
     let is_healthy = cx.peers.is_healthy(cx.view, cx.now.instant, owner);
@@ -202,8 +242,8 @@ fn send_partition(
         let Ok(page) = cx.hints.stored.page(range, cursor.after.as_ref(), limit, cx.store) else {
             return ScanOutcome::Done;
         };
-        if !page.damaged.is_empty() {
-            return ScanOutcome::Damaged;
+        if damaged.on_page(&page, cx) {
+            return ScanOutcome::DeletedDamaged;
         }
         for (hint_key, hint) in page.hints {
             if hint.owner != owner {

@@ -31,8 +31,8 @@ pub struct Heal {
     partition: Partition,
     /// The merged state of each object so far.
     objects: BTreeMap<ObjectKey, Option<EncodedState>>,
-    /// Objects without a known name that no owner has returned so far, such as those of a dropped bucket. If an owner has
-    /// one, an exchange supplies its name.
+    /// Objects without a known name, such as those of a dropped bucket. If an owner has
+    /// one, its response supplies the name for the next heal.
     unnamed: Vec<StoreKey>,
     owners: VecDeque<NodeId>,
     /// Tokens that the current owner has not returned yet.
@@ -266,9 +266,11 @@ impl Heal {
             return false;
         }
         for (key, theirs) in states {
-            self.postpone_unnamed(
-                |unnamed| unnamed.fingerprint() == key.store_key().fingerprint(),
-                cx,
+            cx.replica.quarantine.learn_name(
+                key.store_key(),
+                &key,
+                &mut cx.replica.commits,
+                cx.out,
             );
             let Some(current) = self.objects.get_mut(&key) else { continue };
             if theirs.decode().is_err() {
@@ -288,7 +290,12 @@ impl Heal {
             healed += u64::from(result.is_ok());
         }
         for store_key in &self.unnamed {
-            cx.replica.quarantine.discard_unnamed(store_key, &mut cx.replica.commits, cx.out);
+            cx.replica.quarantine.discard_unnamed(
+                store_key,
+                cx.store,
+                &mut cx.replica.commits,
+                cx.out,
+            );
         }
         cx.counts.refilled_objects += healed;
         TaskStep::Finished(healed)

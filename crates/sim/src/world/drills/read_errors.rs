@@ -68,13 +68,16 @@ fn unreadable_hint_is_kept_and_holds_up_collection() {
 }
 
 #[test]
-fn damaged_hint_is_deleted() {
+fn damaged_hint_is_deleted_only_if_the_damage_lasts() {
     run_drill(4, 1, |drill| {
         let key = key("redis.0", "key");
         let [_, owner, fallback] = store_hint(drill, &key);
         drill.world.nodes[fallback].disk.corrupt_hints();
-        drill.start(&[owner]);
-        drill.wait(90);
+        drill.kill(&[fallback]);
+        drill.start(&[owner, fallback]);
+        drill.wait(25 * 60);
+        assert!(hint_count(drill, fallback) == 1 && !drill.world.pending_repairs().is_empty());
+        drill.wait(7 * 60);
         assert!(drill.stores(owner, &key) && hint_count(drill, fallback) == 0);
         assert_eq!(drill.world.pending_repairs(), [""; 0]);
     });
@@ -100,5 +103,31 @@ fn damaged_row_without_name_is_healed_or_discarded() {
         assert_eq!(drill.world.nodes[0].disk.damaged_objects().count(), 0);
         assert!(drill.stores(0, &kept));
         assert_eq!(drill.world.pending_repairs(), [""; 0]);
+    });
+}
+
+#[test]
+fn row_that_becomes_readable_again_returns_to_its_tree() {
+    run_drill_with(COLD, Release::Current, 1, 1, |drill| {
+        let key = key("default", "key");
+        drill.set(0, &key, "value", Expiry::Never);
+        drill.wait(1);
+        let roots = |drill: &Drill| {
+            let replicas =
+                drill.world.nodes[0].shards.iter().flat_map(|shard| shard.status().partitions);
+            replicas.map(|(_, replica)| replica.root).collect::<Vec<_>>()
+        };
+        let intact = roots(drill);
+        assert!(drill.world.nodes[0].disk.corrupt_key(key.store_key().as_bytes()));
+        assert!(drill.get(0, &key).is_err());
+        drill.wait(5);
+        drill.world.nodes[0].disk.clear_damage();
+        drill.set(0, &key, "new", Expiry::Never);
+        drill.wait(30);
+        let healed = roots(drill);
+        drill.kill(&[0]);
+        drill.start(&[0]);
+        drill.wait(30);
+        assert!(healed != intact && healed == roots(drill), "it must equal a rebuilt tree");
     });
 }
