@@ -135,6 +135,9 @@ pub struct ClusterClock {
 pub struct ClockOrigin(pub i64);
 
 impl ClockOrigin {
+    /// Stands for clocks that have not been measured, and may be arbitrarily slow.
+    pub const UNKNOWN: Self = Self(0);
+
     pub fn from_now(now: Now) -> Self {
         let wall = i64::try_from(now.wall.0).unwrap_or(i64::MAX);
         Self(wall.saturating_sub_unsigned(now.instant.0 / 1_000))

@@ -301,6 +301,7 @@ impl Db<'_> {
         expires_at: Option<WallTime>,
     ) -> Result<PutResponse, Error> {
         let (object, now) = (TypedObject::read(self, key).await?, self.now());
+        self.check_undisputed(&object.reply.state)?;
         if object.is_empty_collection().await? {
             return Err(Error::NotFound);
         }

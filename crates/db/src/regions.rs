@@ -25,7 +25,7 @@ use stator_core::protocol::request::{
 };
 use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
 use stator_core::ring::view::View;
-use stator_core::time::{Instant, WallTime};
+use stator_core::time::{ClockOrigin, Instant, WallTime};
 use stator_core::types::{Change, Head, Seen};
 
 use crate::typed::TypedObject;
@@ -258,14 +258,20 @@ impl Db<'_> {
         has_several_regions(&view) || view.dissenting_clock.is_some()
     }
 
-    /// Fails if a value has expired by this node's clock, but not by a dissenting one.
+    /// Fails if a value has expired by this node's clock, but not by one that it has measured. Unknown clocks don't count, or a
+    /// node that restarts in a cut-off region couldn't list a bucket with any expired key.
     pub fn check_undisputed(&self, state: &ObjectState) -> Result<(), RequestError> {
         let view = self.node.view();
-        if view.dissenting_clock.is_none() {
+        if view.dissenting_clock.is_none_or(|clock| clock == ClockOrigin::UNKNOWN) {
             return Ok(());
         }
-        let expiry = Head::from_state(state).row_expiry(state);
-        if expiry.is_some_and(|expiry| view.is_disputed(expiry, self.now())) {
+        let head = Head::from_state(state);
+        let values = head
+            .independent_siblings(state)
+            .filter_map(|sibling| sibling.live(WallTime::default()));
+        let mut expiries =
+            values.filter_map(|value| value.metadata.expires_at).chain(head.expires_at);
+        if expiries.any(|expiry| view.is_disputed(expiry, self.now())) {
             return Err(RequestError::ClocksDisagree);
         }
         Ok(())

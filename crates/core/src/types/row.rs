@@ -259,7 +259,7 @@ impl Head {
 
     /// The siblings that are independent of the typed value, excluding a counter's base and any siblings that
     /// lose under last-write-wins.
-    pub(super) fn independent_siblings<'a>(
+    pub fn independent_siblings<'a>(
         &self,
         state: &'a ObjectState,
     ) -> impl Iterator<Item = &'a Sibling> {

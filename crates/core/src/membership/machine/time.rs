@@ -55,7 +55,7 @@ impl Membership {
         {
             // This node has reached only a minority since startup. All of those clocks may be ahead, so
             // dispute every expiry.
-            return Some(ClockOrigin(0));
+            return Some(ClockOrigin::UNKNOWN);
         }
         self.clocks.dissent(self.live_peers())
     }

@@ -204,7 +204,10 @@ impl Listing {
             db.confirm_skipped(&skipped).await?;
         } else if matches!(self.order, Order::Token(_)) {
             // Exports rely on scans being complete.
-            skipped.iter().try_for_each(|entry| db.check_undisputed(&entry.outline))?;
+            entries
+                .iter()
+                .chain(&skipped)
+                .try_for_each(|entry| db.check_undisputed(&entry.outline))?;
         }
         self.entries.extend(entries);
         self.has_skipped = !skipped.is_empty();
