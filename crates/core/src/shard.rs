@@ -323,8 +323,9 @@ impl Shard {
         // Limit concurrent repairs, so that they never crowd out client requests.
         let running = self.strong.request_count();
         let count = MAX_STRONG_REPAIRS.saturating_sub(running).min(self.shared.undecided.len());
-        for (key, task) in self.shared.undecided.drain(..count).collect::<Vec<_>>() {
-            self.step_strong(env, |strong, host| strong.repair(key, task, host));
+        let count = self.strong.admit_repairs(&self.shared.undecided[..count]);
+        for repair in self.shared.undecided.drain(..count).collect::<Vec<_>>() {
+            self.step_strong(env, |strong, host| strong.repair(repair, host));
         }
     }
 

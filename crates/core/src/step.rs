@@ -49,6 +49,22 @@ pub enum Phase {
     Stopping,
 }
 
+/// A strong key that needs a Paxos round.
+#[derive(Clone, Debug)]
+pub struct StrongRepair {
+    pub key: ObjectKey,
+    /// The task that waits for the round.
+    pub task: RequestId,
+    /// The size of the key's state, or 0 if it is unknown.
+    pub bytes: usize,
+}
+
+impl StrongRepair {
+    /// A shard starts no more rounds, and pulls no more states, beyond this size. Larger bursts would delay each other past
+    /// their timeouts on a slow link.
+    pub const MAX_BYTES: usize = 1 << 20;
+}
+
 /// Everything that a state machine may use during one step, borrowed from its shard. One iteration of the
 /// shard's event loop runs many steps, and then flushes their messages and writes.
 pub struct StepContext<'a> {
@@ -72,8 +88,7 @@ pub struct StepContext<'a> {
     pub readable: &'a mut ReadablePartitions,
     /// Counters of background work.
     pub counts: &'a mut BackgroundCounts,
-    /// Divergent strong keys, and the tasks waiting for a Paxos round on each.
-    pub undecided: &'a mut Vec<(ObjectKey, RequestId)>,
+    pub undecided: &'a mut Vec<StrongRepair>,
     /// Generates ids for new requests of this shard.
     pub ids: &'a mut RequestIds,
     pub disk: DiskLevel,

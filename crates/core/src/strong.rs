@@ -19,7 +19,7 @@ mod write;
 
 pub use acceptor::{Acceptor, AcceptorAction, LocalState};
 pub use encoded::EncodedStrong;
-pub use proposer::{Outcome, Outgoing, Proposer, Request, Step, Work};
+pub use proposer::{Outcome, Outgoing, Proposer, Request, Step, Work, transfer_time};
 pub use write::{Change, Condition, RETRY_WINDOW, Refusal, Revision, Write};
 
 use crate::object::{Ballot, StrongState};

@@ -6,7 +6,7 @@ use crate::feature::Feature;
 use crate::object::ObjectKey;
 use crate::protocol::effect::Scan;
 use crate::replica::ExpiryOutcome;
-use crate::step::StepContext;
+use crate::step::{StepContext, StrongRepair};
 use crate::token::Partition;
 
 /// Paces the expiry passes within the background budget.
@@ -61,7 +61,7 @@ impl Expirer {
             if is_first_healthy_primary(&key, cx) {
                 // The proposer deletes the expired value. No task waits for the result.
                 let unused_id = cx.ids.next();
-                cx.undecided.push((key, unused_id));
+                cx.undecided.push(StrongRepair { key, task: unused_id, bytes: 0 });
             }
         }
         cx.replica.expiry.marks().active_passes().next().is_some()

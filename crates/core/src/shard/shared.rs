@@ -5,19 +5,18 @@ use std::sync::Arc;
 
 use super::ShardConfig;
 use crate::hints::Hints;
-use crate::object::ObjectKey;
 use crate::object::context::Sealer;
 use crate::peers::budget::BackgroundBudget;
 use crate::peers::delivery::Deliveries;
 use crate::peers::{DelaySampler, Peers};
 use crate::protocol::effect::DiskLevel;
-use crate::protocol::message::{RequestId, RequestIds};
+use crate::protocol::message::RequestIds;
 use crate::protocol::status::BackgroundCounts;
 use crate::random::Random;
 use crate::replica::readable::ReadablePartitions;
 use crate::replica::{ChangeLogs, LogSettings, Replica};
 use crate::ring::view::View;
-use crate::step::{Env, Phase, ReadAhead, StepContext};
+use crate::step::{Env, Phase, ReadAhead, StepContext, StrongRepair};
 use crate::token::{Partition, ShardSlot};
 
 /// Owns the state that a [`StepContext`] borrows. See that type for field documentation.
@@ -35,7 +34,7 @@ pub(super) struct Shared {
     pub(super) read_ahead: ReadAhead,
     pub(super) readable: ReadablePartitions,
     pub(super) counts: BackgroundCounts,
-    pub(super) undecided: Vec<(ObjectKey, RequestId)>,
+    pub(super) undecided: Vec<StrongRepair>,
     pub(super) ids: RequestIds,
     pub(super) disk: DiskLevel,
     sealer: Sealer,

@@ -29,8 +29,10 @@ use crate::protocol::request::{RequestError, StrongOutcome, StrongRequest};
 use crate::random::Random;
 use crate::ring::transfer::Epoch;
 use crate::ring::view::View;
-use crate::step::{Event, StepContext};
-use crate::strong::{self, Acceptor, Outgoing, PaxosResponse, Proposer, Request, Step, Work};
+use crate::step::{Event, StepContext, StrongRepair};
+use crate::strong::{
+    self, Acceptor, Outgoing, PaxosResponse, Proposer, Request, Step, Work, transfer_time,
+};
 use crate::time::{Deadline, Instant, Now};
 use crate::token::Partition;
 
@@ -54,6 +56,8 @@ pub(super) struct StrongKeys {
     /// The highest ballot round that owners have promised to competing proposers, by partition.
     highest_rounds: BTreeMap<Partition, u64>,
     requests: Table<RequestId, PendingRequest>,
+    /// The state sizes of recent repairs, some of which may have ended.
+    repair_bytes: BTreeMap<RequestId, usize>,
 }
 
 /// The proposer of a key.
@@ -104,6 +108,7 @@ impl StrongKeys {
             by_key: Table::with_hasher(hasher),
             highest_rounds: BTreeMap::new(),
             requests: Table::default(),
+            repair_bytes: BTreeMap::new(),
         }
     }
 
@@ -161,11 +166,31 @@ impl StrongKeys {
     }
 
     /// Starts a Paxos round for a key that a task has found divergent or expired.
-    pub(super) fn repair(&mut self, key: ObjectKey, task: RequestId, host: &mut Host<'_, '_>) {
+    pub(super) fn repair(&mut self, repair: StrongRepair, host: &mut Host<'_, '_>) {
+        let StrongRepair { key, task, bytes } = repair;
         let (started_at, id) = (host.now().instant, host.cx().ids.next());
-        let deadline = Deadline::after(started_at, Deadline::MAX_TIMEOUT / 4);
-        let request = StrongRequest { key, work: Work::Repair, context: None };
+        let deadline = Deadline::after(
+            started_at,
+            Deadline::MAX_TIMEOUT.min(Deadline::MAX_TIMEOUT / 4 + 4 * transfer_time(bytes)),
+        );
+        let request = StrongRequest { key: key.clone(), work: Work::Repair, context: None };
         self.start(RequestInfo { id, started_at, deadline }, Origin::Task(task), request, host);
+        self.repair_bytes.insert(id, bytes);
+        if let Some(entry) = self.by_key.get(&key).and_then(|id| self.proposers.get_mut(id)) {
+            entry.proposer.expect_bytes(bytes);
+        }
+    }
+
+    /// How many of these repairs may start, given the size of those in flight.
+    pub(super) fn admit_repairs(&mut self, queued: &[StrongRepair]) -> usize {
+        self.repair_bytes.retain(|id, _| self.requests.contains_key(id));
+        let mut in_flight: usize = self.repair_bytes.values().sum();
+        let fits = |repair: &&StrongRepair| {
+            let has_room = in_flight < StrongRepair::MAX_BYTES;
+            in_flight += repair.bytes;
+            has_room
+        };
+        queued.iter().take_while(fits).count()
     }
 
     /// Handles an event for the request or proposer with this id.

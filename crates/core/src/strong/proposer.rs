@@ -29,6 +29,13 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(250);
 const LEGACY_TIMEOUT: Duration = Duration::from_millis(50);
 /// The maximum backoff after a conflict with another proposer.
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
+const MAX_TRANSFER_TIME: Duration = Duration::from_secs(5);
+
+/// The time allowed for sending a state, at about 13 Mbit/s. A retry discards late responses, so without it a large value
+/// would never cross a slow link.
+pub fn transfer_time(bytes: usize) -> Duration {
+    Duration::from_millis(40 * (bytes >> 16) as u64).min(MAX_TRANSFER_TIME)
+}
 
 /// A request for the key. Its outcome is reported under the same id.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -120,6 +127,8 @@ pub struct Proposer {
     last_rpc_id: u64,
     /// The round trip to the most distant owner, which extends the timeouts.
     pub round_trip: Duration,
+    /// The [`transfer_time`] of the largest state since the proposer was last idle or successful, which extends them too.
+    transfer_time: Duration,
     /// Repairs only delete values that have expired by this time (safety rule 25).
     pub safe_time: WallTime,
     /// See [`Now::undisputed_time`].
@@ -131,13 +140,33 @@ struct WriteAttempt {
     rpc_id: u64,
     /// When the attempt expires.
     deadline: Instant,
-    /// When to retry if the attempt has not completed.
-    retry_at: Instant,
+    retry: Retry,
     ballot: Ballot,
     requests: Vec<Request>,
     outbid_by: NodeSet,
     retries: u32,
     phase: Phase,
+}
+
+/// When to retry an attempt that has not completed.
+#[derive(Clone, Copy, Debug)]
+enum Retry {
+    /// Waits for responses, so large states get more time.
+    Timeout(Instant),
+    At(Instant),
+}
+
+impl Retry {
+    fn due_at(self, transfer_time: Duration) -> Instant {
+        match self {
+            Self::Timeout(at) => at.after(transfer_time),
+            Self::At(at) => at,
+        }
+    }
+
+    fn advance_to(&mut self, at: Instant) {
+        *self = Self::At(self.due_at(Duration::ZERO).min(at));
+    }
 }
 
 /// The result of a successful prepare phase.
@@ -185,6 +214,7 @@ impl Proposer {
             active_write: None,
             last_rpc_id: 0,
             round_trip: Duration::ZERO,
+            transfer_time: Duration::ZERO,
             safe_time: WallTime::default(),
             dissent: None,
         }
@@ -207,12 +237,20 @@ impl Proposer {
 
     /// When to call [`Self::on_timer`] next.
     pub fn next_timer(&self) -> Option<Instant> {
-        let reads =
-            self.active_read.iter().chain(&self.active_repair).map(|attempt| attempt.retry_at);
-        reads.chain(self.active_write.as_ref().map(|attempt| attempt.retry_at)).min()
+        let reads = self.active_read.iter().chain(&self.active_repair).map(|attempt| attempt.retry);
+        let retries = reads.chain(self.active_write.as_ref().map(|attempt| attempt.retry));
+        retries.map(|retry| retry.due_at(self.transfer_time)).min()
+    }
+
+    /// Extends the timeouts for a state of this size.
+    pub fn expect_bytes(&mut self, bytes: usize) {
+        self.transfer_time = self.transfer_time.max(transfer_time(bytes));
     }
 
     pub fn request(&mut self, request: Request, draw: u64, now: Now, step: &mut Step) {
+        if self.is_idle() {
+            self.transfer_time = Duration::ZERO;
+        }
         match &request.work {
             Work::Read => self.queued_reads.push(request),
             Work::Repair => self.queued_repairs.push(request),
@@ -242,8 +280,12 @@ impl Proposer {
         now: Now,
         step: &mut Step,
     ) {
-        if let PaxosResponse::Outbid(ballot) = &response {
-            self.highest_round = self.highest_round.max(ballot.round);
+        match &response {
+            PaxosResponse::Outbid(ballot) => {
+                self.highest_round = self.highest_round.max(ballot.round);
+            }
+            PaxosResponse::State { state, .. } => self.expect_bytes(state.bytes()),
+            _ => {}
         }
         if self.active_write.as_ref().is_some_and(|attempt| attempt.rpc_id == rpc_id) {
             self.on_write_response(from, response, draw, now, step);
@@ -256,8 +298,18 @@ impl Proposer {
     /// Retries the attempts that have timed out.
     pub fn on_timer(&mut self, draw: u64, now: Now, step: &mut Step) {
         self.on_read_timer(now, step);
-        if let Some(attempt) = self.active_write.take_if(|attempt| attempt.retry_at <= now.instant)
+        if let Some(attempt) = self
+            .active_write
+            .take_if(|attempt| attempt.retry.due_at(self.transfer_time) <= now.instant)
         {
+            if matches!(
+                (&attempt.phase, attempt.retry),
+                (Phase::Accepting { .. }, Retry::Timeout(_))
+            ) {
+                // The owners' syncs may take longer than the timeout, so double it.
+                self.transfer_time =
+                    MAX_TRANSFER_TIME.min(2 * self.transfer_time + RESPONSE_TIMEOUT);
+            }
             self.prepare(attempt.requests, attempt.retries + 1, draw, now, step);
         }
         self.start_queued(draw, now, step);
@@ -381,7 +433,7 @@ impl Proposer {
         let attempt = WriteAttempt {
             rpc_id,
             deadline,
-            retry_at,
+            retry: Retry::Timeout(retry_at),
             ballot,
             requests,
             outbid_by,
@@ -419,13 +471,15 @@ impl Proposer {
         match (response, &mut attempt.phase) {
             (PaxosResponse::Outbid(_), _) => {
                 attempt.outbid_by.insert(from);
+                // The remaining owners may be down.
+                attempt.retry.advance_to(attempt.deadline);
                 let may_accept = |owner: &NodeId| !attempt.outbid_by.contains(owner);
                 if !self.is_majority(may_accept) {
                     if attempt.retries == 0 {
                         // Usually this node has just missed some rounds, so retry without a backoff.
                         return self.prepare(attempt.requests, 1, draw, now, step);
                     }
-                    attempt.retry_at = now.instant.after(backoff(attempt.retries, draw));
+                    attempt.retry = Retry::At(now.instant.after(backoff(attempt.retries, draw)));
                     attempt.phase = Phase::Backoff;
                     // Ignore late responses to the failed attempt.
                     attempt.rpc_id = 0;
@@ -444,9 +498,9 @@ impl Proposer {
                         && attempt.retries < 2
                         && !self.covers_all_owners(|owner| responses.contains_key(owner))
                     {
-                        attempt.retry_at = attempt
-                            .retry_at
-                            .min(now.instant.after(self.round_trip + LEGACY_TIMEOUT));
+                        attempt
+                            .retry
+                            .advance_to(now.instant.after(self.round_trip + LEGACY_TIMEOUT));
                         self.active_write = Some(attempt);
                         return;
                     }
@@ -466,6 +520,7 @@ impl Proposer {
                 if self.is_majority(|owner| accepted_by.contains(owner)) {
                     let ids = attempt.requests.iter().map(|request| request.id);
                     step.outcomes.extend(ids.zip(outcomes.drain(..)));
+                    self.transfer_time = transfer_time(state.bytes());
                     let is_small = state.bytes() <= MAX_CACHED_BYTES;
                     self.prepared = is_small.then(|| (*next, std::mem::take(state)));
                     return;
@@ -540,6 +595,7 @@ impl Proposer {
             }
         }
         state.ballot = ballot;
+        self.expect_bytes(state.bytes());
         self.highest_round = self.highest_round.max(ballot.round).max(state.version) + 1;
         let next = Ballot { round: self.highest_round, draw: ballot.draw };
         let request = PaxosRequest::Accept { state: EncodedStrong::from_state(&state), next };

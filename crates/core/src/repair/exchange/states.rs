@@ -15,7 +15,7 @@ use crate::protocol::effect::Scan;
 use crate::protocol::message::RequestId;
 use crate::protocol::store::ReadPriority;
 use crate::replica::{Durability, Waiter, warm_tokens};
-use crate::step::StepContext;
+use crate::step::{StepContext, StrongRepair};
 use crate::token::{Partition, Token};
 
 /// The number of tokens per request to a nearby peer. Kept small because client requests wait while the
@@ -116,6 +116,8 @@ impl StateTransfer {
     pub(super) fn is_keeping_up(&self, cx: &StepContext<'_>) -> bool {
         self.unsynced_bytes < MAX_UNSYNCED_BYTES
             && self.undecided + cx.undecided.len() < MAX_UNDECIDED_KEYS
+            && cx.undecided.iter().map(|repair| repair.bytes).sum::<usize>()
+                < StrongRepair::MAX_BYTES
     }
 
     /// Merges the peer's states for the first `token_count` tokens of a request. The limits on client writes
@@ -165,9 +167,9 @@ impl StateTransfer {
         // Only a node that has lost its data may accept a strong key's state from a single owner.
         let is_lost = cx.readable.is_lost(self.partition);
         let mut strong_tokens = BTreeSet::new();
-        for (key, _) in states.extract_if(.., |(_, state)| state.is_strong() && !is_lost) {
+        for (key, state) in states.extract_if(.., |(_, state)| state.is_strong() && !is_lost) {
             strong_tokens.insert(key.token());
-            self.repair_strong_key(key, cx);
+            self.repair_strong_key(key, &state, cx);
         }
         // A state from before a collection round must not resurrect collected data (rule 13).
         if round < cx.replica.rounds.get(self.partition) {
@@ -181,9 +183,14 @@ impl StateTransfer {
     }
 
     /// Starts a Paxos round for a strong key, which brings all owners up to date.
-    fn repair_strong_key(&mut self, key: ObjectKey, cx: &mut StepContext<'_>) {
+    fn repair_strong_key(
+        &mut self,
+        key: ObjectKey,
+        state: &EncodedState,
+        cx: &mut StepContext<'_>,
+    ) {
         self.undecided += 1;
-        cx.undecided.push((key, self.id));
+        cx.undecided.push(StrongRepair { key, task: self.id, bytes: state.as_bytes().len() });
     }
 
     /// Handles the end of a Paxos round. `by_majority` is false if no majority was reachable.
@@ -268,7 +275,7 @@ impl StateTransfer {
             // to vote without the old ones. A node that is being refilled skips it too, because it has no
             // vote, so there may be no majority.
             if mode != ExchangeMode::HandOver && !cx.readable.is_lost(self.partition) {
-                self.repair_strong_key(key, cx);
+                self.repair_strong_key(key, state, cx);
             }
             return;
         }

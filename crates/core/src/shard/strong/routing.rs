@@ -74,7 +74,8 @@ impl StrongKeys {
                 }
             }
         }
-        let is_full = cx.disk >= DiskLevel::Reserve && needs_space(&work);
+        let is_full = cx.disk >= DiskLevel::Reserve && needs_space(&work)
+            || matches!(work, Work::Write(_)) && !cx.disk.fits_tombstone(key);
         if is_full && !attempts.nodes.contains(&cx.view.me) {
             attempts.nodes.push(cx.view.me);
         }

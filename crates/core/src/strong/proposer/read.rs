@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{
-    ApplyOutcome, LEGACY_TIMEOUT, Outcome, Proposer, RESPONSE_TIMEOUT, Request, Step, Work,
+    ApplyOutcome, LEGACY_TIMEOUT, Outcome, Proposer, RESPONSE_TIMEOUT, Request, Retry, Step, Work,
     attempt_deadline,
 };
 use crate::collections::NodeSet;
@@ -37,7 +37,7 @@ pub(super) struct ReadAttempt {
     /// When the attempt expires.
     deadline: Instant,
     /// When to stop waiting for the remaining owners.
-    pub(super) retry_at: Instant,
+    pub(super) retry: Retry,
     retries: u32,
     /// Whether full states were requested from all owners.
     wants_full_states: bool,
@@ -87,7 +87,7 @@ impl Proposer {
             rpc_id,
             scope,
             deadline: attempt_deadline(now),
-            retry_at: now.instant.after(self.round_trip + RESPONSE_TIMEOUT),
+            retry: Retry::Timeout(now.instant.after(self.round_trip + RESPONSE_TIMEOUT)),
             retries,
             wants_full_states,
             requests,
@@ -143,7 +143,8 @@ impl Proposer {
 
     /// Advances the reads whose timers have expired.
     pub(super) fn on_read_timer(&mut self, now: Now, step: &mut Step) {
-        let is_due = |attempt: &mut ReadAttempt| attempt.retry_at <= now.instant;
+        let transfer_time = self.transfer_time;
+        let is_due = |attempt: &mut ReadAttempt| attempt.retry.due_at(transfer_time) <= now.instant;
         let due = [self.active_read.take_if(is_due), self.active_repair.take_if(is_due)];
         for attempt in due.into_iter().flatten() {
             self.advance_read(attempt, true, now, step);
@@ -168,8 +169,7 @@ impl Proposer {
                 return self.store_attempt(attempt);
             }
             if !have_all && !is_due && states.clone().any(StrongState::is_legacy) {
-                attempt.retry_at =
-                    attempt.retry_at.min(now.instant.after(self.round_trip + LEGACY_TIMEOUT));
+                attempt.retry.advance_to(now.instant.after(self.round_trip + LEGACY_TIMEOUT));
                 return self.store_attempt(attempt);
             }
             let newest = StrongState::newest(states, now.wall);
@@ -198,7 +198,7 @@ impl Proposer {
         }
         if !is_due {
             let retry_at = now.instant.after(INITIAL_BACKOFF * (1 << attempt.retries));
-            attempt.retry_at = attempt.retry_at.min(retry_at);
+            attempt.retry.advance_to(retry_at);
             return self.store_attempt(attempt);
         }
         attempt.retries += 1;

@@ -523,3 +523,33 @@ fn damaged_value_does_not_block_refill_of_lost_region() {
         assert_eq!(drill.get(3, &key).as_deref(), Ok("value"));
     });
 }
+
+/// The simulated links have no bandwidth, so a delay that no probe has measured yet stands in for the transfer.
+#[test]
+fn large_strong_value_may_take_longer_than_the_usual_timeout() {
+    run_regions(&[1, 1], |drill| {
+        let key = key("strong.photos", "key");
+        drill.wait(5);
+        drill.set(0, &key, "small", Expiry::Never);
+        drill.world.network.region_delay = 6 * ONE_WAY;
+        let put = drill.call(0, async move |db| {
+            let db = Db::new(db.node(), Duration::from_millis(1_500), 8 << 20);
+            db.set(key, vec![7; 3 << 20].into(), Expiry::Never).await
+        });
+        assert_eq!(put, Ok(()));
+    });
+}
+
+#[test]
+fn node_that_restarts_in_a_cut_skips_expired_keys() {
+    run_regions(&[2, 2], |drill| {
+        let key = key("redis.0", "session");
+        drill.set(0, &key, "value", Expiry::After(Duration::from_secs(10)));
+        drill.kill(&[0, 2, 3]);
+        drill.start(&[0]);
+        drill.wait(40);
+        let removal =
+            drill.call(0, async move |db| ConfirmedReads::new(&db).db().remove(key).await);
+        assert_eq!(removal, Ok(false));
+    });
+}
