@@ -86,12 +86,12 @@ impl Membership {
     /// Fails if a joining node is too old for a feature in use.
     pub(super) fn check_joiner_versions(&self, plan: &Plan) -> Result<(), AdminError> {
         let (facts, ring) = (self.facts.facts(), self.member_ring()?);
+        // A replacement may join without a staged join.
+        let joining =
+            plan.ring.members.keys().copied().filter(|node| !ring.members.contains_key(node));
         let check = |feature, is_used: bool, make_error: fn(Vec<String>) -> AdminError| {
-            // A replacement may join without a staged join.
-            let joining =
-                plan.ring.members.keys().copied().filter(|node| !ring.members.contains_key(node));
-            let names =
-                self.names_of(joining.filter(|&node| is_used && !self.supports(node, feature)));
+            let names = self
+                .names_of(joining.clone().filter(|&node| is_used && !self.supports(node, feature)));
             if names.is_empty() { Ok(()) } else { Err(make_error(names)) }
         };
         let has_resized = facts.staged.keys().any(|(_, slot)| slot.is_for_whole_ring());
@@ -111,7 +111,17 @@ impl Membership {
         // Older releases ignore the ranks of collections, and would hide or delete the values that won over them.
         let may_have_ranks = facts.uses_types && self.disk.format >= DataFormat::CURRENT;
         let needs_format = has_cancelled || may_have_ranks;
-        check(Feature::CurrentFormat, needs_format, |names| AdminError::FormatUnsupported { names })
+        check(Feature::CurrentFormat, needs_format, |names| AdminError::FormatUnsupported {
+            names,
+        })?;
+        // A joiner may have stopped before this node heard its version.
+        let unknown = self.with_old_format(joining).filter(|&node| self.version_of(node).is_none());
+        let names = self.names_of(unknown.filter(|_| uses_regions || needs_format));
+        if names.is_empty() { Ok(()) } else { Err(AdminError::VersionUnknown { names }) }
+    }
+
+    fn version_of(&self, node: NodeId) -> Option<u32> {
+        self.peers.version(node).or_else(|| self.peers.visitor_versions.get(&node).copied())
     }
 
     /// Whether `delta` has a new ring from an older node that only waits to join. New fields, such as regions, don't wait
@@ -131,9 +141,7 @@ impl Membership {
 
     /// Whether a node supports `feature`. Assumed to be true until its first heartbeat arrives.
     pub(super) fn supports(&self, node: NodeId, feature: Feature) -> bool {
-        let version =
-            self.peers.version(node).or_else(|| self.peers.visitor_versions.get(&node).copied());
-        version.is_none_or(|level| supports(PeerVersion::Level(level), feature))
+        self.version_of(node).is_none_or(|level| supports(PeerVersion::Level(level), feature))
     }
 
     fn ignores_users(&self, node: NodeId) -> bool {

@@ -49,15 +49,14 @@ fn bucket_properties_reach_all_nodes() {
 }
 
 #[test]
-fn all_nodes_have_properties_when_the_change_returns() {
-    let mut world = World::cluster(1, 7);
-    assert!(world.call(id(2), set(carts(), None, None)).is_ok());
-    assert!(
-        world
-            .nodes
-            .values()
-            .all(|node| node.view.as_ref().is_some_and(|view| view.buckets.contains_key(&carts())))
-    );
+fn change_of_properties_waits_briefly_for_a_silent_member() {
+    let mut world = World::cluster(1, 3);
+    world.split(&[1, 2], &[3]);
+    let request = world.submit(id(2), set(carts(), None, None));
+    world.run(Duration::from_millis(900));
+    assert_eq!(world.response(request), None);
+    world.run(Duration::from_millis(1_500));
+    assert!(world.response(request).is_some_and(Result::is_ok));
 }
 
 #[test]
