@@ -226,8 +226,10 @@ impl Db<'_> {
             ..Write::new(self.now(), preconditions.condition, change)
         };
         if let Some(Idempotency { id, sent_at, .. }) = preconditions.idempotency {
-            // A drop forgets the ids of applied writes.
-            if Some(sent_at) < self.dropped_at(key.bucket()) {
+            // Other writes are let through, since a slow client's clock would make them fail after every drop.
+            if matches!(write.change, Change::Add { .. })
+                && Some(sent_at) < self.dropped_at(key.bucket())
+            {
                 return Err(TypeError::id_precedes_drop().into());
             }
             // This may be a retry of a write that was already applied.

@@ -498,7 +498,7 @@ pub enum RequestError {
     /// A strong write was retried too late, or after too many other writes, to be deduplicated. The retry
     /// wrote nothing.
     #[error(
-        "this write is too old to deduplicate and may already have been applied: this attempt wrote nothing, and retrying won't help. Read the object to check. If this was the first attempt, the client's clock is slow"
+        "this write is too old to deduplicate and may already have been applied: this attempt wrote nothing, and retrying won't help. Read the object to check. If this was the first attempt, the clients' clocks differ"
     )]
     Forgotten,
     /// A read received too few responses before its deadline.

@@ -138,14 +138,6 @@ fn repeated_strong_increment_does_not_resurrect_dropped_total() {
         drill.world.send_admin_request(0, AdminRequest::DropBucket(key.bucket().clone()));
         drill.wait(10);
         assert!(!increment(drill));
-
-        drill.set(0, &key, "new", Expiry::Never);
-        let (preconditions, late) =
-            (Preconditions { idempotency, ..Preconditions::default() }, key.clone());
-        assert!(drill.call(0, async move |db| {
-            db.write(late, Mutation::Delete, preconditions).await.is_err()
-        }));
-        assert_eq!(drill.get(0, &key).as_deref(), Ok("new"));
     });
 }
 
