@@ -91,6 +91,7 @@ impl Error {
             Self::Request(error) if error.outcome() == Outcome::Refused => {
                 RequestError::Partial(Box::new(error)).into()
             }
+            Self::OverBudget => Self::invalid(self.to_string()).after_write(),
             other => other,
         }
     }

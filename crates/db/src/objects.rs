@@ -267,8 +267,7 @@ impl Db<'_> {
         // Keep the members that the context doesn't cover.
         let update = Update::with_members_of(document);
         self.prepare_update(&update).await?;
-        // A limit must refuse the put before it has deleted anything.
-        let adds_data = typed::check_members(self, &key, &update)? > 0;
+        let adds_data = typed::check_insertion(self, &key, container, &update).await?;
         let tombstone = if adds_data { NewValue::Replacement } else { NewValue::Tombstone };
         let delete_reply =
             self.put_row(key.clone(), context, tombstone, Precedence::Newest).await?;

@@ -11,7 +11,7 @@ use crate::protocol::message::{Purpose, RequestId, ShardMessage};
 use crate::protocol::observe::Observation;
 use crate::protocol::query::{Query, QueryId, QueryResponse};
 use crate::protocol::request::{
-    ClientRequest, ClientRequestId, ClientResult, Operation, PutRequest, StrongRequest,
+    ClientRequest, ClientRequestId, ClientResult, NewValue, Operation, PutRequest, StrongRequest,
 };
 use crate::protocol::store::{Batch, Warmup};
 use crate::ring::RingVersion;
@@ -196,12 +196,18 @@ impl DiskLevel {
     /// store needs to free any space.
     pub fn fits_tombstone(self, key: &ObjectKey) -> bool {
         const MAX_CRITICAL_KEY_BYTES: usize = 1024;
-        self < Self::Critical || key.key().as_bytes().len() <= MAX_CRITICAL_KEY_BYTES
+        self < Self::Critical || key.encoded_parts().1.len() <= MAX_CRITICAL_KEY_BYTES
     }
 
     /// Whether a node may mint this put.
     pub fn fits(self, put: &PutRequest) -> bool {
-        self < Self::Reserve || !put.value.needs_space() && self.fits_tombstone(&put.key)
+        // A full node's own copy must not count for a confirmation that it would refuse as a replica.
+        let confirms_value = || {
+            matches!(&put.value, NewValue::Typed(change)
+            if change.is_confirmation() && change.seen.as_ref().is_some_and(|seen| seen.state.has_values()))
+        };
+        self < Self::Reserve
+            || !put.value.needs_space() && !confirms_value() && self.fits_tombstone(&put.key)
     }
 
     /// The free space below which a disk with this reserve is [`Self::Low`].

@@ -259,9 +259,12 @@ impl Change {
         // The edits of one slot are adjacent.
         let has_write = |edits: &&[Edit]| edits.iter().any(|edit| matches!(edit, Edit::Write(..)));
         let slots = self.edits.chunk_by(|a, b| a.slot() == b.slot()).filter(has_write);
+        let writes = self.edits.iter().filter(|edit| matches!(edit, Edit::Write(..)));
+        let name_bytes: usize =
+            writes.filter_map(|edit| edit.slot().as_ref()).map(Bytes::len).sum();
         if self.edits.len() > MAX_EDITS
             || slots.count() > MAX_ENTRIES
-            || self.bytes() > MAX_ROW_BYTES
+            || self.bytes() + name_bytes > MAX_ROW_BYTES
         {
             return Err(TypeError::Full);
         }

@@ -57,7 +57,12 @@ pub(crate) async fn update(
     expires_at: Option<WallTime>,
 ) -> Result<UpdateOutcome, Error> {
     let updater = Updater { db, key, update, expires_at, allows_plain: false, trimmed: None };
-    let is_clear = matches!(update, Update::Set(document) if document.is_empty());
+    let is_clear = match update {
+        // A field that is an empty collection doesn't exist either.
+        Update::Set(Document::Map(fields)) => fields.values().all(Document::is_empty),
+        Update::Set(document) => document.is_empty(),
+        _ => false,
+    };
     match update.kind().container().filter(|_| !is_clear) {
         Some(container) => retry(|| updater.update_members(container)).await,
         None => retry(|| updater.update_head(is_clear)).await,
@@ -93,13 +98,53 @@ pub(crate) async fn trim(
 }
 
 /// Checks each member against the limits of a row. Returns the size of the values that the update writes.
-pub(crate) fn check_members(db: &Db<'_>, key: &ObjectKey, update: &Update) -> Result<usize, Error> {
+fn check_members(db: &Db<'_>, key: &ObjectKey, update: &Update) -> Result<usize, Error> {
     let check = |name| {
         let change = row_change(update, &name);
         change.check()?;
         db.check_value(key.bucket(), change.bytes()).map(|()| change.bytes())
     };
     member_names(update).into_iter().map(check).sum()
+}
+
+fn row_bytes(container: Container, names: &[Bytes], value_bytes: usize) -> usize {
+    if container == Container::Set { 0 } else { names.len() * (MEMBER_BYTES / 2) + value_bytes }
+}
+
+/// Fails if [`insert_as_sibling`] would hit a limit, so that a put is refused before it deletes the old value. Returns
+/// whether the update adds data.
+pub(crate) async fn check_insertion(
+    db: &Db<'_>,
+    key: &ObjectKey,
+    container: Container,
+    update: &Update,
+) -> Result<bool, Error> {
+    let (names, value_bytes) = (member_names(update), check_members(db, key, update)?);
+    if value_bytes == 0 {
+        return Ok(false);
+    }
+    // Takes the same memory as the insertion will.
+    let scope = db.budget.scope();
+    let db = db.with_budget(&scope);
+    scope.reserve(row_bytes(container, &names, value_bytes)).await?;
+    let (object, _) = read_or_assume_unwritten(&db, key, container, &names, true).await?;
+    check_replicas(&object).await.map(|()| true)
+}
+
+/// Sends an object's head to a write quorum, unchanged. Full replicas refuse it, whereas they would accept the removal
+/// with which a replacement begins.
+async fn check_replicas(object: &TypedObject<'_>) -> Result<(), Error> {
+    if !object.reply.state.has_values() || !object.db.node.view().all_upgraded {
+        return Ok(());
+    }
+    match put(object.db, object.key.clone(), Change::confirmation(object.reply.seen())).await {
+        Err(Error::Request(RequestError::Indeterminate { needed, acked })) => {
+            Err(RequestError::NotEnoughReplicas { needed, reachable: acked }.into())
+        }
+        Err(error @ Error::Request(RequestError::DiskReserve)) => Err(error),
+        // The replacement's first write reports any other cause.
+        _ => Ok(()),
+    }
 }
 
 /// Refuses a put of another type than the data that was written since its context was read, because the two can't merge.
@@ -184,13 +229,8 @@ impl<'a> Updater<'a> {
         let (names, value_bytes) =
             (member_names(update), check_members(self.db, self.key, update)?);
         let adds_data = value_bytes > 0;
-        let row_bytes = if container == Container::Set {
-            0
-        } else {
-            names.len() * (MEMBER_BYTES / 2) + value_bytes
-        };
         // Reserve memory for the written rows, because the returned values are slices that keep them alive.
-        self.db.budget.reserve(row_bytes).await?;
+        self.db.budget.reserve(row_bytes(container, &names, value_bytes)).await?;
         // A replace raises the floor, which removes all old members, so their rows need not be read.
         let (mut object, rows) =
             self.read(container, if is_replace { &[] } else { &names }).await?;
@@ -208,6 +248,9 @@ impl<'a> Updater<'a> {
         let mut outcome = UpdateOutcome { before, after: None, ack: None };
         let mut head_stamps = (object.head.floor, Stamp::default());
         let (mut unconfirmed_head, mut has_changed) = (None, false);
+        if is_replace {
+            check_replicas(&object).await?;
+        }
         if adds_data {
             let mut change = self.collection_head_change(&object, container);
             let keeps_rank = change.keeps_rank;

@@ -13,7 +13,7 @@ use stator_core::membership::admin::{AdminRequest, AdminResult};
 use stator_core::object::{Content, ObjectKey};
 use stator_core::protocol::members::IndexResponse;
 use stator_core::protocol::request::{
-    ClientResult, ListPage, Operation, Outcome, RequestError, Response,
+    ClientResult, ListPage, NewValue, Operation, Outcome, RequestError, Response,
 };
 use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::ring::view::View;
@@ -41,13 +41,18 @@ impl FailingNode {
     }
 }
 
+fn is_confirmation(value: &NewValue) -> bool {
+    matches!(value, NewValue::Typed(change) if change.is_confirmation())
+}
+
 impl Node for FailingNode {
     fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientResult> {
         let take_put = || {
             let decrement = |left: usize| left.checked_sub(1);
             self.puts_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok()
         };
-        if matches!(operation, Operation::Put(_)) && !take_put() {
+        if matches!(&operation, Operation::Put(put) if !is_confirmation(&put.value)) && !take_put()
+        {
             return ready(Err(RequestError::Overloaded)).boxed();
         }
         let number = self.operations.fetch_add(1, Ordering::Relaxed);
@@ -704,5 +709,17 @@ fn majority_sets_no_expiry_on_member_of_other_side() {
         drill.update(0, &key, member("x", true), Expiry::At(drill.in_seconds(5)));
         drill.wait(120);
         assert_eq!(drill.get(1, &key).as_deref(), Ok(r#"["keep","x"]"#));
+    });
+}
+
+#[test]
+fn map_of_only_empty_fields_replaces_the_old_one() {
+    run_drill(3, 1, |drill| {
+        let key = key("default", "cart");
+        let missing = drill.get(0, &key);
+        drill.update(0, &key, in_field(add(1)), Expiry::Never);
+        let cart = Document::Map([("items".into(), Document::Set([].into()))].into());
+        drill.update(0, &key, Update::Set(cart), Expiry::Never);
+        assert_eq!(drill.get(0, &key), missing);
     });
 }

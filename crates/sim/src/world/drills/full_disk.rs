@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use stator_core::protocol::effect::{DiskLevel, Input};
 use stator_core::protocol::request::{Outcome, RequestError};
-use stator_core::types::Document;
+use stator_core::types::{Document, Update};
 use stator_db::{Expiry, Mutation, Put, json};
 
 use super::{Drill, add, in_field, key, run_drill};
@@ -16,18 +16,22 @@ fn fill_disks(drill: &mut Drill, level: DiskLevel) {
 
 #[test]
 fn refused_typed_put_keeps_old_value() {
-    for (level, nested_members) in [(DiskLevel::Enough, 1_001), (DiskLevel::Reserve, 1)] {
+    for (full_disks, nested_members, has_context) in
+        [(0, 1_001, true), (4, 1, true), (3, 1, true), (3, 1, false)]
+    {
         run_drill(4, 1, |drill| {
             let key = key("default", "map");
             drill.update(0, &key, in_field(add(1)), Expiry::Never);
             let old_value = drill.get(0, &key);
-            fill_disks(drill, level);
+            for node in drill.nodes_for(&key).into_iter().rev().take(full_disks) {
+                drill.world.broadcast_to_shards(node, &Input::Disk(DiskLevel::Reserve));
+            }
             let names = (0..nested_members).map(|number: u32| Bytes::from(number.to_string()));
             let map = Document::Map([("set".into(), Document::Set(names.collect()))].into());
             for node in 0..4 {
                 let (key, value) = (key.clone(), json::to_value(&map, None));
                 let result = drill.call(node, async move |db| {
-                    let context = db.get(&key).await?.context;
+                    let context = db.get(&key).await?.context.filter(|_| has_context);
                     db.put(Put::new(key, context, value, Expiry::Never)).await
                 });
                 assert_eq!(result.map_err(|error| error.outcome()), Err(Outcome::Refused));
@@ -43,7 +47,14 @@ fn tombstones_of_long_keys_leave_room_for_merges() {
         let [short, long] = [100, 3_000].map(|length| key("default", "k".repeat(length)));
         drill.set(0, &short, "value", Expiry::Never);
         drill.set(0, &long, "value", Expiry::Never);
+        let (strong, set) = (key("strong.keys", "k".repeat(3_000)), key("default", "set"));
+        let member =
+            |is_inserted| Update::Members([("m".repeat(3_000).into(), is_inserted)].into());
+        drill.set(0, &strong, "value", Expiry::Never);
+        drill.update(0, &set, member(true), Expiry::Never);
         fill_disks(drill, DiskLevel::Critical);
+        assert!(drill.write(0, &strong, Mutation::Delete).is_err());
+        assert!(drill.write(0, &set, Mutation::Update(member(false), Expiry::Never)).is_err());
         assert_eq!(drill.write(0, &short, Mutation::Delete), Ok(()));
         assert_eq!(drill.write(0, &long, Mutation::Delete), Err(RequestError::DiskReserve.into()));
         fill_disks(drill, DiskLevel::Reserve);
