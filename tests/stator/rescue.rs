@@ -1,6 +1,6 @@
 //! `stator cluster rescue` recovers every kind of object from a removed node.
 
-use crate::harness::{Cluster, Redis, Request, assert_success, json, version_to_commit};
+use crate::harness::{Cluster, Node, Redis, Request, assert_success, json, version_to_commit};
 
 /// Enough keys of each kind that the removed node owns some.
 const KEYS: usize = 24;
@@ -82,4 +82,20 @@ fn rescue_restores_typed_objects_once_and_keeps_deletes() {
     let junk = r#"{"name":["Yg==","aw=="],"state":"AAAA","round":0}"#;
     let response = first.send(&Request::new("POST", "/v1/cluster/rescue").body(junk));
     assert_eq!(response.problem(), ("body-malformed".to_owned(), "refused".to_owned()));
+}
+
+#[test]
+fn rescue_from_another_cluster_changes_no_counter_or_strong_key() {
+    let [(_old_dir, mut old), (_new_dir, new)] = [(); 2].map(|()| Node::standalone(&[]));
+    for node in [&new, &old] {
+        let holder = node.http.clone();
+        assert_success(&node.cli(&["put", "strong.locks", "lock", &holder]));
+        Redis::connect(&node.resp).command("INCRBY restored 10");
+    }
+    Redis::connect(&old.resp).command("INCRBY missing 7");
+    old.stop();
+    let data = old.data.to_str().expect("a plain path");
+    assert!(!new.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]).status.success());
+    assert_eq!(Redis::connect(&new.resp).command("MGET restored missing"), "[10, 7]");
+    assert_eq!(new.send(&Request::get("/v1/kv/strong.locks/lock")).body, new.http.as_bytes());
 }

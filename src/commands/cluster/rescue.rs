@@ -10,10 +10,11 @@ use std::time::{Duration, SystemTime};
 use futures_util::{StreamExt, stream};
 use serde::Serialize;
 use stator_client::{
-    Client, ClientError, Expiry, Fetched, ObjectName, ReplicaDocument, RequestOptions,
-    RescueRequest, RescueResponse, StoredValue, VersionDocument,
+    Client, ClientError, Conditions, Decided, Expiry, Fetched, ObjectName, ReplicaDocument,
+    RequestOptions, RescueRequest, RescueResponse, RingClient, RingOptions, StoredValue,
+    VersionDocument,
 };
-use stator_core::object::{ObjectState, Sibling, Value};
+use stator_core::object::{Cell, ObjectState, Sibling, Value};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::time::WallTime;
 use stator_core::types::{Head, Seen, member_value};
@@ -32,6 +33,8 @@ use crate::output;
 const CONCURRENCY: usize = 16;
 /// The maximum number of failed objects to list by name. The rest are only counted.
 const MAX_LISTED_FAILURES: usize = 20;
+const MAY_BE_COUNTED: &str =
+    "the cluster's counter may already include its increments: check it by hand";
 
 #[derive(Default, Serialize)]
 struct Totals {
@@ -50,8 +53,11 @@ struct Totals {
 
 struct Rescue {
     client: Client,
+    ring: RingClient,
     owners: Owners,
     with_doubtful: bool,
+    /// Whether the data is from another cluster, whose versions and drop counts mean nothing here.
+    is_foreign: bool,
     now: WallTime,
     drop_counts: Mutex<HashMap<Vec<u8>, u64>>,
 }
@@ -70,18 +76,32 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
             format!("{} is a member of the cluster, so its data is not lost", node_data.name);
         return Err(Failure::new(text).with_advice("start the node again"));
     }
-    if !with_doubtful
-        && client.cluster_id().await?.is_some_and(|id| id != node_data.cluster.to_string())
-    {
-        return Err(Failure::new(format!("{} was a member of another cluster", node_data.name))
-            .with_advice("check --data and --endpoint; --with-doubtful copies its objects anyway, and may overwrite this cluster's"));
+    let is_foreign =
+        client.cluster_id().await?.is_some_and(|id| id != node_data.cluster.to_string());
+    if is_foreign {
+        let text = format!("{} was a member of another cluster", node_data.name);
+        if !with_doubtful {
+            return Err(Failure::new(text).with_advice(
+                "check --data and --endpoint; --with-doubtful copies its objects anyway, and may overwrite this cluster's",
+            ));
+        }
+        anstream::eprintln!("warning: {text}");
     }
     if let Some(gap) = node_data.gap {
         anstream::eprintln!("warning: {gap}; the rest is rescued");
     }
     let owners = Owners::discover(&client).await?;
     let now = wall_time(SystemTime::now());
-    let rescue = Rescue { client, owners, with_doubtful, now, drop_counts: Mutex::default() };
+    let ring = RingClient::pinned(RingOptions::new(client.endpoint().clone()));
+    let rescue = Rescue {
+        client,
+        ring,
+        owners,
+        with_doubtful,
+        is_foreign,
+        now,
+        drop_counts: Mutex::default(),
+    };
     let mut totals = Totals::default();
     let mut failures = Vec::new();
     loop {
@@ -143,10 +163,16 @@ impl Rescue {
         if self.drop_count(name.bucket).await.map_err(|error| error.to_string())?
             != object.key.generation().0
         {
+            if self.is_foreign {
+                return Err("its bucket was dropped in one of the two clusters".to_owned());
+            }
             return Ok(RescueCounts::default());
         }
         let state = object.state.as_ref().map_err(Clone::clone)?;
         if has_typed_value(object, state, self.now) {
+            if self.is_foreign && self.may_count_twice(name, state).await? {
+                return Err(MAY_BE_COUNTED.to_owned());
+            }
             return self.count_merge(self.merge(object, state).await);
         }
         let mut counts = RescueCounts::default();
@@ -156,7 +182,11 @@ impl Rescue {
         if live.is_empty() {
             return Ok(counts);
         }
-        if !object.key.bucket().is_strong() && state.entries().is_empty() {
+        // The expiry of a typed value beside it must not reach the cluster's.
+        if !self.is_foreign
+            && !object.key.bucket().is_strong()
+            && Head::from_state(state).value.is_none()
+        {
             match self.merge(object, state).await {
                 // The nodes are too old, the row is too large, or the user lacks the `cluster` permission.
                 Err(ClientError::Problem(problem))
@@ -165,10 +195,19 @@ impl Rescue {
             }
         }
         let replicas = self.owners.copies(name).await?;
+        let is_decided_strong = object.key.bucket().is_strong()
+            && replicas.iter().any(|replica| replica.state.is_some());
         let replicas: Vec<_> = replicas.iter().map(summarize).collect::<Result<_, _>>()?;
         for (sibling, value) in live {
             match classify_version(sibling, state.rule(), CollectRound(object.round), &replicas) {
                 VersionVerdict::Known => {}
+                // For example, a write that failed on the removed node can be later than the key's last acknowledged one.
+                _ if is_decided_strong => {
+                    return Err(
+                        "the cluster has another state of this strong key: check it by hand"
+                            .to_owned(),
+                    );
+                }
                 VersionVerdict::Doubtful if !self.with_doubtful => counts.doubtful += 1,
                 VersionVerdict::Doubtful | VersionVerdict::Restore => {
                     let was_stored =
@@ -178,6 +217,18 @@ impl Rescue {
             }
         }
         Ok(counts)
+    }
+
+    /// Whether a row has increments for a key that this cluster has too. A restore writes a total under new ids.
+    async fn may_count_twice(
+        &self,
+        name: ObjectName<'_>,
+        state: &ObjectState,
+    ) -> Result<bool, String> {
+        let has_increments =
+            state.entries().iter().any(|entry| matches!(entry.cell, Cell::Count(_)));
+        Ok(has_increments
+            && self.owners.copies(name).await?.iter().any(|copy| copy.state.is_some()))
     }
 
     /// Fetches and caches the number of times a bucket has been dropped. Objects that predate the last drop
@@ -211,8 +262,7 @@ impl Rescue {
             Ok(RescueResponse::Known) => Ok(RescueCounts::default()),
             Ok(RescueResponse::Merged) => Ok(RescueCounts { restored: 1, doubtful: 0 }),
             Ok(RescueResponse::MayBeCounted) if self.with_doubtful => {
-                Err("the cluster's counter may already include its increments: check it by hand"
-                    .to_owned())
+                Err(MAY_BE_COUNTED.to_owned())
             }
             Ok(_) => Ok(RescueCounts { restored: 0, doubtful: 1 }),
             Err(ClientError::Problem(problem)) if problem.status == 404 => {
@@ -248,10 +298,21 @@ impl Rescue {
             expiry: expires_at.map_or(Expiry::Never, |at| Expiry::At(SystemTime::UNIX_EPOCH + at)),
         };
         let expiry = value.expiry;
-        match stator_backup::retry(|| self.client.store(name, value.clone(), None)).await {
+        let result = if name.bucket.starts_with(b"strong.") {
+            let bucket = self.ring.strong(name.bucket.to_vec());
+            let create = || bucket.store_if(name.key, value.clone(), Conditions::version(0));
+            stator_backup::retry(create)
+                .await
+                .map(|decided| matches!(decided, Decided::Done { .. }))
+        } else {
+            stator_backup::retry(|| self.client.store(name, value.clone(), None))
+                .await
+                .map(|_| true)
+        };
+        match result {
             // The value expired during the rescue.
             Err(_) if matches!(expiry, Expiry::At(at) if at <= SystemTime::now()) => Ok(false),
-            result => result.map(|_| true),
+            result => result,
         }
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use stator_client::{RescueRequest, RescueResponse};
 use stator_core::object::{ObjectKey, ObjectState};
-use stator_core::types::Seen;
+use stator_core::types::{Head, Seen};
 use stator_db::{DoubtfulPolicy, RescueOutcome};
 
 use crate::http::api_state::SharedApi;
@@ -36,7 +36,10 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
         let detail = format!("the body is not a row from `stator cluster rescue`: {cause}");
         Problem::new(kind::BODY_MALFORMED, detail)
     })?;
-    if row.state.entries().is_empty() && !api.backend.view().all_upgraded {
+    if !key.is_member()
+        && Head::from_state(&row.state).value.is_none()
+        && !api.backend.view().all_upgraded
+    {
         return Err(Problem::new(
             kind::BODY_MALFORMED,
             "older members can't merge a plain object: put it instead",
