@@ -8,12 +8,12 @@ use std::time::Duration;
 use serde::Serialize;
 use stator_client::human::counted;
 use stator_client::{
-    Client, ClientError, Detail, MemberDocument, PartitionDocument, RegionDocument,
+    Client, ClientError, Detail, MemberDocument, NodeReport, PartitionDocument, RegionDocument,
 };
 use tokio::time::{Instant, sleep};
 
 use super::{POLL_INTERVAL, PartitionReports, node_reports, partition_reports};
-use crate::survey::{Survey, query_status};
+use crate::survey::{Survey, query_reports};
 use crate::text;
 
 /// The minimum timeout if the cluster has old nodes (built from `55b3ce5`) that don't report which copies are
@@ -50,6 +50,10 @@ pub enum Obstacle {
         objects: u64,
         bytes: u64,
     },
+    /// The node seems to be up, but its hints and partitions are unknown.
+    NotQueried { cause: String },
+    /// Two other nodes have lost contact, but still count each other's copies.
+    BrokenLink { nodes: [String; 2] },
     /// A ring change is in progress.
     Moving {
         /// The number of partitions still to be moved.
@@ -76,6 +80,12 @@ impl fmt::Display for Obstacle {
                 let size = text::size(*bytes);
                 write!(f, "it holds {} for {owner} ({size})", counted(*objects, "hint"))
             }
+            Self::NotQueried { cause } => {
+                write!(f, "it is up, but can't be queried from here: {cause}")
+            }
+            Self::BrokenLink { nodes: [first, second] } => {
+                write!(f, "{first} and {second} can't reach each other")
+            }
             Self::Moving { partitions } => {
                 let count = counted(*partitions, "partition");
                 write!(f, "a change of the ring is in progress: {count} still to be moved")
@@ -93,8 +103,11 @@ pub async fn until_safe_to_stop(
     let start = Instant::now();
     let mut copies = CopyTracker::default();
     loop {
-        let survey = match query_status(client, Detail::Partitions).await {
-            Ok(survey) => survey,
+        let survey = match query_reports(client, Detail::Partitions).await {
+            Ok(reports) => {
+                copies.broken_links = reports.responses().flat_map(broken_links).collect();
+                Survey::from(reports)
+            }
             // The contacted node may itself be restarting.
             Err(_) if start.elapsed() < timeout => {
                 sleep(POLL_INTERVAL).await;
@@ -119,6 +132,10 @@ pub async fn until_safe_to_stop(
     }
 }
 
+fn broken_links(report: &NodeReport) -> impl Iterator<Item = [String; 2]> {
+    report.silent_peers.iter().map(|peer| [report.node.id.clone(), peer.clone()])
+}
+
 /// The nodes that have complete copies of each partition.
 #[derive(Default)]
 struct CopyTracker {
@@ -128,6 +145,8 @@ struct CopyTracker {
     matching_roots: BTreeMap<u32, BTreeSet<String>>,
     /// Whether every partition has at least one owner that reports `in_sync`.
     all_reported: bool,
+    /// The ids of nodes that have lost contact with each other.
+    broken_links: Vec<[String; 2]>,
 }
 
 impl CopyTracker {
@@ -201,6 +220,18 @@ fn obstacles(
     let in_region = region.and_then(|region| too_few_copies(survey, target, Some(region), copies));
     obstacles.extend(in_region.or_else(|| too_few_copies(survey, target, None, copies)));
     let target_node = survey.nodes.iter().find(|node| node.member.id == target.id);
+    let cause =
+        target_node.and_then(|node| node.response.as_ref().err()).filter(|_| target.is_up());
+    obstacles.extend(cause.map(|cause| Obstacle::NotQueried { cause: cause.clone() }));
+    let name_if_remaining = |id: &String| {
+        let member = survey.cluster.members.iter().find(|member| member.id == *id)?;
+        (member.is_up() && member.id != target.id).then(|| member.name.clone())
+    };
+    obstacles.extend(copies.broken_links.iter().find_map(|[first, second]| {
+        Some(Obstacle::BrokenLink {
+            nodes: [name_if_remaining(first)?, name_if_remaining(second)?],
+        })
+    }));
     let hints = target_node
         .and_then(|target_node| target_node.response.as_ref().ok())
         .map(|report| &report.hints);

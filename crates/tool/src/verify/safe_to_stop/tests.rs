@@ -189,5 +189,20 @@ fn silent_node_is_no_copy_although_its_peers_still_list_it() {
     survey.nodes[1].response = Err("timed out".to_owned());
     let surveys = [survey];
     assert!(obstacle_messages(&surveys, "n3")[0].ends_with("n2 can't be queried from here"));
-    assert!(obstacle_messages(&surveys, "n2").is_empty());
+    assert_eq!(
+        obstacle_messages(&surveys, "n2"),
+        ["it is up, but can't be queried from here: timed out"]
+    );
+}
+
+#[test]
+fn remaining_nodes_must_reach_each_other() {
+    let survey = survey([Some(replica(ALL)), Some(replica(ALL)), Some(replica(ALL))]);
+    let nodes = ["n1", "n2"].map(str::to_owned);
+    let mut copies = CopyTracker { broken_links: vec![nodes.clone()], ..CopyTracker::default() };
+    copies.observe(&survey);
+    let obstacles =
+        |target: usize| obstacles(&survey, &survey.cluster.members[target], None, &copies);
+    assert_eq!(obstacles(1), []);
+    assert_eq!(obstacles(2), [Obstacle::BrokenLink { nodes }]);
 }
