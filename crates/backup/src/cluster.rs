@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use stator_client::human::name_list;
 use stator_client::{Client, ClientError, Detail, NodeDocument, RegionDocument};
@@ -24,6 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_VIEW_AGE: Duration = Duration::from_secs(30);
 /// The timeout for a node's response.
 const TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_TIMEOUT_DOUBLINGS: u32 = 5;
 
 pub(crate) struct Cluster {
     view: Mutex<ClusterView>,
@@ -39,6 +40,8 @@ pub(crate) struct ClusterView {
     pub(crate) seed: Client,
     /// The other members, used if the seed fails.
     others: Vec<Client>,
+    /// Rises when a page times out, since a large one may never arrive in time over a slow link.
+    timeout_doublings: Arc<AtomicU32>,
     pub(crate) survey: Arc<Survey>,
     pub(crate) nodes: Arc<BTreeMap<NodeId, ReachableNode>>,
     pub(crate) names: Arc<BTreeMap<NodeId, String>>,
@@ -51,8 +54,16 @@ pub(crate) struct ReachableNode {
 
 impl Cluster {
     pub(crate) fn new(seed: Client) -> Self {
-        let (survey, nodes, names) = Default::default();
-        let view = ClusterView { polled_at: None, seed, others: Vec::new(), survey, nodes, names };
+        let (timeout_doublings, survey, nodes, names) = Default::default();
+        let view = ClusterView {
+            polled_at: None,
+            seed,
+            others: Vec::new(),
+            timeout_doublings,
+            survey,
+            nodes,
+            names,
+        };
         Self { view: Mutex::new(view), region: None }
     }
 
@@ -116,8 +127,15 @@ impl Cluster {
         }
         survey.record(&reports);
         let (survey, nodes, names) = (Arc::new(survey), Arc::new(nodes), Arc::new(names));
-        *cached =
-            ClusterView { polled_at: Some(Instant::now()), seed, others, survey, nodes, names };
+        *cached = ClusterView {
+            polled_at: Some(Instant::now()),
+            seed,
+            others,
+            timeout_doublings: Arc::clone(&cached.timeout_doublings),
+            survey,
+            nodes,
+            names,
+        };
         Ok(cached.clone())
     }
 
@@ -201,18 +219,15 @@ impl ClusterView {
             .filter(move |client| client.endpoint() != source)
     }
 
-    /// The highest number of drops that any node knows for each bucket.
-    pub(crate) async fn bucket_drops(&self) -> Result<BTreeMap<Bytes, u64>, ClientError> {
-        let mut drops = self.settings_source().bucket_drops().await?;
-        let fetch =
-            async |client: &Client| timeout(TIMEOUT, client.bucket_drops()).await.ok()?.ok();
-        for (bucket, count) in
-            join_all(self.other_sources().map(fetch)).await.into_iter().flatten().flatten()
-        {
-            let highest = drops.entry(bucket).or_default();
-            *highest = count.max(*highest);
-        }
-        Ok(drops)
+    /// Queries all nodes. Only [`Self::settings_source`] must respond.
+    pub(crate) async fn query_all<T>(
+        &self,
+        query: impl AsyncFn(&Client) -> Result<T, ClientError>,
+    ) -> Result<Vec<T>, ClientError> {
+        let first = query(self.settings_source()).await?;
+        let others =
+            join_all(self.other_sources().map(|client| timeout(TIMEOUT, query(client)))).await;
+        Ok(others.into_iter().flatten().flatten().chain([first]).collect())
     }
 
     fn is_younger_than(&self, age: Duration) -> bool {
@@ -300,14 +315,20 @@ impl ClusterView {
         let Some(ReachableNode { client, document }) = self.nodes.get(&node) else {
             return Ok(None);
         };
-        match timeout(TIMEOUT, client.copy(request)).await {
+        let doublings = self.timeout_doublings.load(Ordering::Relaxed);
+        match timeout(TIMEOUT * (1 << doublings), client.copy(request)).await {
             Ok(Ok(response)) => Ok(Some(response)),
             Ok(Err(ClientError::Problem(problem))) if problem.slug == "no-such-path" => {
                 let message = format!("{} runs a version that can't be backed up", document.name);
                 Err(Failure::new(message).with_advice("upgrade all nodes first"))
             }
             Ok(Err(error)) if is_denied(&error) => Err(error.into()),
-            Ok(Err(_)) | Err(_) => Ok(None),
+            Ok(Err(_)) => Ok(None),
+            Err(_) => {
+                self.timeout_doublings
+                    .fetch_max(MAX_TIMEOUT_DOUBLINGS.min(doublings + 1), Ordering::Relaxed);
+                Ok(None)
+            }
         }
     }
 }

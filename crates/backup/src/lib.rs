@@ -62,5 +62,6 @@ pub use progress::Progress;
 pub use prune::{PruneStats, prune};
 pub use rdb::is_rdb;
 pub use save::{BackupJob, save};
+pub use settings::decode_users;
 pub use target::{MARKER_FILE, Target, TargetOptions};
 pub use verify::{Damage, Verdict, verify};

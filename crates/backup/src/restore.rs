@@ -225,7 +225,7 @@ pub async fn restore_objects<P: Progress>(
         }
         for (name, _) in heads.extract_if(.., |(name, _)| !select(selectors, name)) {
             // After `make-strong 0`, databases 0 and 16 share a bucket. Restoring one must not delete the other's keys.
-            let bucket = name.bucket().as_bytes();
+            let bucket = restore.target_bucket(name.bucket().as_bytes());
             if let Some(backup_keys) =
                 totals.contained.as_mut().filter(|_| bucket.starts_with(b"strong.redis."))
             {

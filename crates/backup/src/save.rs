@@ -144,7 +144,7 @@ async fn copy_cluster(
             .with_advice("see `stator cluster status`"));
     };
     let members = snapshot.names.keys().map(|node| node.get()).collect();
-    let drops_at_start = snapshot.bucket_drops().await?;
+    let drops_at_start = settings::read_drops(&snapshot).await?;
     let source = Source { now: Time::now(), partitions, members };
     let (draft, warnings) = start_draft(&job.target, source, previous_attempt).await?;
     {

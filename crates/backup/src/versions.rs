@@ -1,6 +1,6 @@
 //! Keeps the versions of strong keys rising across a restore or a copy, since they serve as fencing tokens.
 
-use stator_client::{BackupSettings, Client, ClientError, Detail, MemberDocument};
+use stator_client::{BackupSettings, Client, ClientError, MemberDocument};
 
 /// Makes a node give out only versions above `floor`.
 pub(crate) async fn raise(
@@ -9,14 +9,15 @@ pub(crate) async fn raise(
     floor: u64,
 ) -> Result<(), ClientError> {
     let settings = BackupSettings { users: None, versions_above: Some(floor) };
-    // The endpoint's advertised address may be unreachable from this machine.
-    if client.node(Detail::Sums).await.is_ok_and(|node| node.id == member.id) {
-        return client.set_backup_settings(&settings).await;
-    }
     let endpoint = client
         .endpoint()
         .of_member(&member.http)
         .map_err(|error| ClientError::Invalid(error.to_string()))?;
     let cluster = client.cluster_id().await?;
-    Client::new(endpoint).with_cluster(cluster.as_deref()).set_backup_settings(&settings).await
+    // The endpoint itself may be a load balancer, which could pass the request to any node.
+    let mut node = Client::new(endpoint).with_cluster(cluster.as_deref());
+    if client.all_members().await?.len() == 1 {
+        node = client.clone();
+    }
+    node.set_backup_settings(&settings).await
 }

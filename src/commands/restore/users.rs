@@ -5,15 +5,12 @@
 
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use stator_backup::Backup;
+use stator_backup::{Backup, decode_users};
 use stator_client::human::name_list;
 use stator_client::{
     BackupSettings, Client, ClientError, Credentials, MemberDocument, UserChanges,
 };
 use stator_core::access::{Access, UserName};
-use stator_wire::proto::decode_access;
 use tokio::time::{Instant, sleep};
 
 use crate::failure::Failure;
@@ -142,8 +139,7 @@ pub(super) async fn partial_restore_warning(client: &Client, backup: &Backup) ->
 }
 
 fn decode(text: &str) -> Result<Access, Failure> {
-    let access = STANDARD.decode(text).ok().and_then(|bytes| decode_access(bytes.into()).ok());
-    access.ok_or_else(|| {
+    decode_users(text).ok_or_else(|| {
         Failure::new("the users can't be decoded")
             .with_advice("name the buckets to restore only objects")
     })

@@ -67,11 +67,13 @@ impl BucketCopy {
             let mut is_last = !self.follow;
             loop {
                 let (started, is_first) = (Instant::now(), complete_until.get().is_none());
-                if is_last && !self.skip_repairs {
-                    repairs::wait_for_regions(&self.client, progress).await?;
-                }
+                let regions = if is_last && !self.skip_repairs {
+                    repairs::wait_for_regions(&self.client, progress).await
+                } else {
+                    Ok(())
+                };
                 match session.pass(is_first || is_last).await? {
-                    Ok(()) if is_last => return Ok(()),
+                    Ok(()) if is_last => return regions,
                     Err(incomplete) if is_last => return Err(incomplete),
                     Ok(()) if is_first => {
                         progress.note("the copy has caught up, and follows later changes: stop it with Ctrl-C once nothing writes to the source");

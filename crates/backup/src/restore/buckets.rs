@@ -16,6 +16,7 @@ use stator_tool::keys::{format_key, from_percent};
 use stator_tool::survey::query_status;
 
 use super::{Restore, Selector, bucket_names, selected_prefixes};
+use crate::cluster::is_denied;
 use crate::format::Backup;
 use crate::{files, properties, versions};
 
@@ -39,12 +40,21 @@ pub async fn strong_replacements(
     selectors: &[Selector],
 ) -> Result<BTreeMap<Bytes, Bytes>, Failure> {
     let mut renamed = BTreeMap::new();
-    let is_restored = |name: &Bytes| !selected_prefixes(selectors, name).is_empty();
+    // The name also matters if only the strong bucket is restored, which then holds both databases' keys.
+    let is_restored = |name: &Bytes| {
+        let names = [name.clone(), [b"strong.", &name[..]].concat().into()];
+        names.iter().any(|name| !selected_prefixes(selectors, name).is_empty())
+    };
     for name in bucket_names(backup)
         .into_iter()
         .filter(|name| name.starts_with(b"redis.") && is_restored(name))
     {
-        let current = files::retry(|| client.bucket(&name)).await?;
+        let current = match files::retry(|| client.bucket(&name)).await {
+            Err(error) if is_denied(&error) && selected_prefixes(selectors, &name).is_empty() => {
+                continue;
+            }
+            current => current?,
+        };
         renamed.extend(
             current
                 .get("replaced_by")

@@ -62,7 +62,9 @@ pub(super) async fn wait_for_regions(
     progress: &impl Progress,
 ) -> Result<(), Failure> {
     let members = files::retry(|| client.all_members()).await?;
-    if members.len() <= files::retry(|| client.members()).await?.len() {
+    let local = files::retry(|| client.members()).await?;
+    let is_local = |member: &MemberDocument| local.iter().any(|other| other.id == member.id);
+    if members.iter().all(|member| member.is_joining() || member.is_removed() || is_local(member)) {
         return Ok(());
     }
     progress.note("waiting for the writes of other regions");
