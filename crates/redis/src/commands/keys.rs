@@ -96,14 +96,13 @@ async fn rename(call: Call<'_>) -> CommandResult {
         // Retry if the copy finds no value, because another client replaced or deleted the members
         // concurrently.
         if call.db.copy(&from, &source, to.clone()).await? {
-            let to_indeterminate =
-                |error| Failure::Indeterminate(format!("both keys may exist: {error}"));
-            return call
-                .db
-                .remove_observed(from, source)
-                .await
-                .map(|()| Reply::OK)
-                .map_err(to_indeterminate);
+            match call.db.remove_observed(from, source).await {
+                Ok(()) => return Ok(Reply::OK),
+                Err(error) if error.is_stale_read() => {}
+                Err(error) => {
+                    return Err(Failure::Indeterminate(format!("both keys may exist: {error}")));
+                }
+            }
         }
     }
 }
