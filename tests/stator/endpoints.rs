@@ -1,7 +1,7 @@
 //! Commands with several endpoints, and `cluster commit --wait`.
 
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpListener;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::process::Output;
 use std::sync::mpsc::{Receiver, channel};
 
@@ -136,4 +136,37 @@ fn commit_waits_until_ring_settles() {
     let output = commit(&cluster.nodes[0], "join n5", &["--timeout", "500ms"]);
     assert_eq!(output.status.code(), Some(1));
     assert!(stderr(&output).contains("is not settled after 500ms"), "{}", stderr(&output));
+}
+
+/// A balancer may pass each request to another node, so a backup would read one replica twice and another never.
+#[test]
+fn backup_reads_no_replica_through_a_proxy() {
+    let (dir, node) = Node::standalone(&[]);
+    assert_success(&node.cli(&["put", "carts", "alice", "apple"]));
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let (proxy, upstream) =
+        (listener.local_addr().expect("it is bound").to_string(), node.http.clone());
+    let (sender, requests) = channel();
+    std::thread::spawn(move || -> std::io::Result<()> {
+        loop {
+            let (mut client, mut server) = (listener.accept()?.0, TcpStream::connect(&upstream)?);
+            let (mut responses, mut reply_to) = (server.try_clone()?, client.try_clone()?);
+            std::thread::spawn(move || std::io::copy(&mut responses, &mut reply_to));
+            let (sender, mut buffer) = (sender.clone(), [0; 4096]);
+            std::thread::spawn(move || {
+                while let Ok(length @ 1..) = client.read(&mut buffer) {
+                    let _ = sender.send(String::from_utf8_lossy(&buffer[..length]).into_owned());
+                    let _ = server.write_all(&buffer[..length]);
+                }
+            });
+        }
+    });
+    let target = dir.path().join("backup").display().to_string();
+    let output = assert_success(&node.cli(&["backup", &target, "--endpoint", &proxy]));
+    assert!(output.contains("1 object"), "{output}");
+    let requests: String = requests.try_iter().collect();
+    assert!(
+        requests.contains("GET /v1/cluster") && !requests.contains("GET /v1/backup/"),
+        "{requests}"
+    );
 }

@@ -117,9 +117,14 @@ impl Cluster {
                 continue;
             }
             reports.insert(member, node.response.as_ref().ok().map(hints_report));
-            // The seed's advertised address may be unreachable from this machine.
-            let endpoint = seed.endpoint().of_member(&node.member.http).ok();
-            let other = endpoint.filter(|_| node.member.id != seed_id).map(Client::new);
+            // The endpoint may be a load balancer, so it stands for a node only if that node's address doesn't lead to it.
+            let mut other = seed.endpoint().of_member(&node.member.http).ok().map(Client::new);
+            if node.member.id == seed_id
+                && let Some(client) = &other
+                && !leads_to(client, &seed_id).await
+            {
+                other = None;
+            }
             others.extend(other.clone());
             let Ok(document) = node.response else { continue };
             let client = other.unwrap_or_else(|| seed.clone());
@@ -183,6 +188,10 @@ impl Cluster {
 /// Whether the credentials were refused, which a retry can't fix.
 pub(crate) const fn is_denied(error: &ClientError) -> bool {
     matches!(error, ClientError::Problem(problem) if matches!(problem.status, 401 | 403))
+}
+
+async fn leads_to(client: &Client, id: &str) -> bool {
+    matches!(timeout(TIMEOUT, client.node(Detail::Sums)).await, Ok(Ok(node)) if node.id == id)
 }
 
 fn member_ids<'a>(regions: impl Iterator<Item = &'a RegionDocument>) -> BTreeSet<NodeId> {
