@@ -1,7 +1,5 @@
 //! The tour's shopping cart: how it is stored, read and displayed.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use stator_client::{
     Client, Context, Fetched, NewObject, Object, ObjectName, RequestOptions, Siblings, Written,
@@ -11,9 +9,8 @@ use crate::failure::Failure;
 
 pub(super) const CART: ObjectName<'static> = ObjectName { bucket: b"carts", key: b"alice" };
 
-/// Uses the longest timeout. If the machine stalls for longer than that, nodes refuse the writes that have waited.
 pub(super) fn options() -> RequestOptions {
-    RequestOptions { timeout: Some(Duration::from_secs(10)), ..RequestOptions::default() }
+    RequestOptions::default()
 }
 
 pub(super) fn new(value: &'static str) -> NewObject {
