@@ -61,6 +61,8 @@ struct Discovery {
     due_at: Instant,
     /// The cluster's id, which a probed node must report too.
     cluster: Option<String>,
+    /// The members' addresses at the last [`Route::refresh`].
+    addresses: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -75,7 +77,7 @@ impl Route {
         Arc::new(Self {
             balancing,
             nodes: Mutex::new(Nodes::new(seeds, balancing, random())),
-            discovery: Mutex::new(Discovery { due_at: now, cluster: None }),
+            discovery: Mutex::new(Discovery { due_at: now, cluster: None, addresses: Vec::new() }),
             budget: RetryBudget::new(now),
         })
     }
@@ -213,13 +215,39 @@ impl Route {
         let membership =
             async { Some((node.members().await.ok()?, node.cluster_id().await.ok()?)) };
         if let Ok(Some((members, cluster))) = timer::timeout(MEMBERS_TIMEOUT, membership).await {
-            self.set_members(&node, &members, cluster.as_deref());
+            let addresses: Vec<String> = serving_addresses(&members).cloned().collect();
+            if std::mem::replace(&mut self.discovery.lock().addresses, addresses.clone())
+                != addresses
+            {
+                self.set_members(&node, &members, cluster.as_deref());
+                tokio::spawn(Arc::clone(self).remove_strangers(node, members, cluster));
+            }
+        }
+    }
+
+    /// Forgets the addresses at which another cluster responds. Older nodes don't refuse such requests themselves.
+    async fn remove_strangers(
+        self: Arc<Self>,
+        source: Client,
+        mut members: Vec<MemberDocument>,
+        cluster: Option<String>,
+    ) {
+        let find_stranger = async |member: &MemberDocument| {
+            let node = Client::new(source.endpoint().of_member(&member.http).ok()?);
+            let theirs = timer::timeout(MEMBERS_TIMEOUT, node.members()).await.ok()?.ok()?;
+            theirs.iter().all(|other| other.id != member.id).then(|| member.id.clone())
+        };
+        let strangers: Vec<_> =
+            join_all(members.iter().map(find_stranger)).await.into_iter().flatten().collect();
+        if !strangers.is_empty() {
+            members.retain(|member| !strangers.contains(&member.id));
+            self.set_members(&source, &members, cluster.as_deref());
         }
     }
 
     fn set_members(&self, source: &Client, members: &[MemberDocument], cluster: Option<&str>) {
-        let members = members.iter().filter(|member| !member.is_joining() && !member.is_removed());
-        let members = members.filter_map(|member| source.endpoint().of_member(&member.http).ok());
+        let members = serving_addresses(members)
+            .filter_map(|address| source.endpoint().of_member(address).ok());
         let mut nodes = self.nodes.lock();
         nodes.set_members(&members.collect::<Vec<_>>(), Instant::now());
         nodes.expect_cluster(cluster);
@@ -273,6 +301,13 @@ impl Route {
         };
         join_all(nodes.iter().map(probe)).await;
     }
+}
+
+fn serving_addresses(members: &[MemberDocument]) -> impl Iterator<Item = &String> {
+    members
+        .iter()
+        .filter(|member| !member.is_joining() && !member.is_removed())
+        .map(|member| &member.http)
 }
 
 /// The attempts of one request.
