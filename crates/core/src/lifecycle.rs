@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::identity::RingVersion;
 use crate::object::{BucketName, Generation, ObjectKey};
-use crate::time::WallTime;
+use crate::time::{MAX_CLOCK_SKEW, WallTime};
 
 /// The generation of each bucket that was ever dropped.
 pub type Generations = BTreeMap<BucketName, Generation>;
@@ -96,6 +96,12 @@ pub enum InactiveReason {
 }
 
 impl Lifecycles {
+    /// When the bucket was last dropped, if that is known. A time from a clock that was ahead is ignored, since it would
+    /// refuse all ids until then.
+    pub fn dropped_at(&self, bucket: &BucketName, now: WallTime) -> Option<WallTime> {
+        self.drop_times.get(bucket).copied().filter(|time| *time <= now.after(MAX_CLOCK_SKEW))
+    }
+
     #[inline]
     pub fn generation(&self, bucket: &BucketName) -> Generation {
         if self.generations.is_empty() {

@@ -65,7 +65,7 @@ pub use key_index::key_index_rows;
 pub use limits::ReplicaLimits;
 pub use maintenance::PurgeStep;
 pub use merge::{Durability, MergeError};
-pub use quarantine::{drop_lost_objects, mark_quarantined, quarantine_row};
+pub use quarantine::{drop_lost_objects, mark_quarantined, quarantine_row, quarantine_rows};
 pub use record::{decode_record, encode_record};
 pub(crate) use rounds::MAX_BALLOT_LEAD;
 pub use rounds::{RoundRecord, Rounds, decode_entry, entry_key, may_have_collected};

@@ -13,7 +13,7 @@ use stator_core::protocol::request::{
     RequestError, Response, StrongRequest, StrongResponse,
 };
 use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
-use stator_core::time::{Instant, MAX_CLOCK_SKEW, WallTime};
+use stator_core::time::{Instant, WallTime};
 use stator_core::token::PartitionCount;
 use stator_core::types::TypeError;
 
@@ -163,11 +163,9 @@ impl<'a> Db<'a> {
             && self.quorum.pr.is_none()
     }
 
-    /// When the bucket was last dropped, if that is known. A time from a clock that was ahead is ignored, since it would
-    /// refuse all ids until then.
+    /// When the bucket was last dropped, if that is known.
     pub(crate) fn dropped_at(&self, bucket: &BucketName) -> Option<WallTime> {
-        let time = self.node.view().lifecycles.drop_times.get(bucket).copied();
-        time.filter(|time| *time <= self.now().after(MAX_CLOCK_SKEW))
+        self.node.view().lifecycles.dropped_at(bucket, self.now())
     }
 
     pub(crate) fn partitions(&self) -> Result<PartitionCount, Error> {

@@ -226,7 +226,7 @@ impl Db<'_> {
             ..Write::new(self.now(), preconditions.condition, change)
         };
         if let Some(Idempotency { id, sent_at, .. }) = preconditions.idempotency {
-            // Other writes are let through, since a slow client's clock would make them fail after every drop.
+            // Other writes fail only if they would undo a later one, since a slow client's would fail after every drop.
             if matches!(write.change, Change::Add { .. })
                 && Some(sent_at) < self.dropped_at(key.bucket())
             {

@@ -121,6 +121,7 @@ impl<'a> TypedObject<'a> {
         };
         let (mut value, mut after, mut bytes) = (Document::empty(container), None, 0);
         loop {
+            let is_later_page = after.is_some();
             let page = self.page(container, after, PAGE_SIZE).await?;
             for member in page.members {
                 bytes += member.name.len() + member.value.bytes();
@@ -131,9 +132,25 @@ impl<'a> TypedObject<'a> {
             }
             after = page.next;
             if after.is_none() {
-                return Ok(Some(value).filter(|value| !value.is_empty()));
+                let is_deleted = is_later_page && Box::pin(self.is_deleted_since()).await?;
+                return Ok(Some(value).filter(|value| !is_deleted && !value.is_empty()));
             }
         }
+    }
+
+    /// Whether the collection was deleted after its head was read, so that later pages may have lacked members. Fails if
+    /// the key has a new value.
+    async fn is_deleted_since(&self) -> Result<bool, Error> {
+        let current = TypedObject::read(self.db, self.key).await?;
+        let generations = self.reply.generation.zip(current.reply.generation);
+        if current.head.floor <= self.head.floor && generations.is_none_or(|(old, new)| new <= old)
+        {
+            return Ok(false);
+        }
+        if current.head.live(self.db.now()).is_some() || current.has_plain_value() {
+            return Err(Error::Contended);
+        }
+        Ok(true)
     }
 
     /// Finds members of a sorted set's range without an index. It reads all members, but keeps

@@ -7,6 +7,7 @@
 //! DATA/identity/votes     the node's votes on rings
 //! DATA/identity/join      the seed addresses of a requested, possibly unfinished join
 //! DATA/identity/backup    when the last complete backup ended
+//! DATA/identity/removed   present once a member has refused the node as removed
 //! DATA/identity/*.spare   space reserved for the next version of a file, in case the disk is full
 //! DATA/store/             the engine's files; beside it, a store that is quarantined or being salvaged
 //! ```
@@ -29,7 +30,7 @@ use stator_core::identity::{BootNonce, BootNumber, ClusterId, NodeId};
 use stator_core::membership::effect::Save;
 use stator_core::membership::facts::Facts;
 use stator_core::membership::register::Votes;
-use stator_core::ring::{Member, Ring};
+use stator_core::ring::{Member, Ring, RingVersion};
 use stator_store::{file_system, retry_while_busy};
 use stator_wire::proto;
 
@@ -253,6 +254,12 @@ impl Identity {
         Some(String::from_utf8_lossy(&seeds).into_owned())
     }
 
+    /// See [`Save::Expulsion`]. If the file is damaged, the members repeat their refusal.
+    pub(crate) fn expulsion(&self) -> Option<RingVersion> {
+        let payload = file::read(&self.directory, FileKind::Removed).ok()??;
+        Some(RingVersion(u64::from_be_bytes(payload.try_into().ok()?)))
+    }
+
     /// Whether an earlier boot had a store. Always true after [`Self::record_store_boot`].
     pub(crate) fn had_store(&self) -> bool {
         self.store_boot > BootNumber(0)
@@ -358,6 +365,9 @@ fn write_save(directory: &Path, save: &Save) -> io::Result<()> {
             let mut payload = BytesMut::new();
             proto::encode_votes(votes, &mut payload);
             file::write(directory, FileKind::Votes, &payload)
+        }
+        Save::Expulsion(version) => {
+            file::write(directory, FileKind::Removed, &version.0.to_be_bytes())
         }
     }
 }

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use stator_core::encoded::EncodedState;
 use stator_core::hints::{Hint, HintKey};
 use stator_core::identity::{ClusterId, NodeId};
-use stator_core::object::{ObjectKey, ObjectState};
+use stator_core::object::{ObjectKey, ObjectState, StrongState};
 use stator_core::protocol::store::{KeyRange, Keyspace, ScanItem, Store, StoreError};
 use stator_core::replica::{Rounds, StoreKey, decode_record};
-use stator_core::token::PartitionCount;
+use stator_core::ring::Ring;
 use stator_core::types::Head;
 use stator_store::{DiskEngine, DiskSettings, Gap, OpenedStore, open_on_disk};
 
@@ -32,7 +32,7 @@ pub struct OfflineStore {
     node: NodeId,
     store: Arc<dyn Store>,
     rounds: Rounds,
-    partitions: PartitionCount,
+    ring: Arc<Ring>,
     /// A stack of the remaining scans, with the current one on top.
     scans: Vec<Scan>,
     _data_dir: DataDir,
@@ -56,6 +56,8 @@ pub struct OfflineObject {
     pub round: u64,
     /// For a member, the head of its object, if readable on this node.
     pub head: Option<Head>,
+    /// For a strong key, the highest fencing token that it has seen.
+    pub fence: Option<u64>,
 }
 
 impl OfflineStore {
@@ -88,7 +90,7 @@ impl OfflineStore {
             node: identity.node,
             store,
             rounds,
-            partitions: ring.partitions,
+            ring,
             scans: scans.collect(),
             _data_dir: data_dir,
         })
@@ -97,6 +99,11 @@ impl OfflineStore {
     /// The node's id, as the cluster shows it.
     pub fn id(&self) -> String {
         self.node.to_string()
+    }
+
+    /// Whether the node's own ring has removed the member with this id.
+    pub fn has_removed(&self, id: &str) -> bool {
+        self.ring.removed.iter().any(|node| node.to_string() == id)
     }
 
     /// Returns the next objects, or an empty batch at the end. Members come in later batches than their
@@ -145,7 +152,7 @@ impl OfflineStore {
         keyspace: Keyspace,
         row: ScanItem,
     ) -> Option<(OfflineObject, Option<NodeId>)> {
-        let mut owner = None;
+        let (mut owner, mut fence) = (None, None);
         let value = row.value.map_err(|error| error.to_string());
         let (key, state) = match (keyspace, value) {
             (Keyspace::Hints, Ok(value)) => {
@@ -155,6 +162,8 @@ impl OfflineStore {
             }
             (_, Ok(value)) => {
                 let (key, state) = decode_record(&StoreKey::from_bytes(row.key), &value).ok()?;
+                let strong = StrongState::decode(state.as_bytes()).ok();
+                fence = strong.map(|strong| strong.fence).filter(|fence| *fence > 0);
                 (key, decode_state(&state))
             }
             (Keyspace::Hints, Err(_)) => return None,
@@ -164,8 +173,8 @@ impl OfflineStore {
                 (key, Err(reason))
             }
         };
-        let round = self.rounds.get(self.partitions.partition_of(key.token())).0;
-        Some((OfflineObject { key, state, round, head: None }, owner))
+        let round = self.rounds.get(self.ring.partition_of(key.token())).0;
+        Some((OfflineObject { key, state, round, head: None, fence }, owner))
     }
 }
 

@@ -1,9 +1,9 @@
 //! Salvages the readable part of a damaged store before a node starts on it (rule 19, lost data).
 //!
 //! If any part of a partition is unreadable, the other owners refill the entire partition, as they would
-//! after the loss of a whole store. The readable states can't be trusted, because they may predate unreadable
-//! writes that minted versions or collected tombstones. A sole owner keeps the readable data
-//! ([`stator_core::replica::salvage`]). Readable hints are kept, since they are independent of each other.
+//! after the loss of a whole store. The ranges whose keys are all readable stay, since the other owners may be
+//! damaged too ([`stator_core::replica::salvage`]).
+//! Readable hints are kept, since they are independent of each other.
 //! After a gap in the log, or the loss of the node's metadata, any partition may be missing data.
 //!
 //! ```text
@@ -23,7 +23,8 @@ use bytes::Bytes;
 use stator_core::protocol::store::{Batch, KeyRange, Keyspace, Store, StoreError};
 use stator_core::replica::salvage::{Damage, Ownership, SalvageAction};
 use stator_core::replica::{
-    Rounds, StoreKey, change_log_rows, key_index_rows, mark_quarantined, snapshot_rows,
+    Rounds, StoreKey, change_log_rows, key_index_rows, mark_quarantined, quarantine_rows,
+    snapshot_rows,
 };
 use stator_core::token::{Partition, Token};
 use stator_store::{
@@ -40,6 +41,8 @@ use crate::owner;
 const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum depth to which a range with unreadable keys is bisected to find its readable parts.
 const MAX_BISECT_DEPTH: u32 = 12;
+/// The same for a partition that is refilled. Lower, since each read of a bad sector can take seconds.
+const MAX_REFILL_BISECT_DEPTH: u32 = 6;
 
 /// Whether an operator has accepted losing data that no other replica has, without knowing which keys are
 /// affected.
@@ -56,8 +59,10 @@ struct DamageReport {
     intact: Vec<KeyRange>,
     /// The damaged partitions, and how each is handled.
     damaged: Vec<(Partition, SalvageAction)>,
-    /// The retained ranges of damaged partitions. Some of their values may be unreadable.
+    /// The retained ranges of damaged partitions without another owner. Some of their values may be unreadable.
     partial: Vec<KeyRange>,
+    /// Like `partial`, for partitions that are refilled.
+    refilled: Vec<KeyRange>,
     hints: Vec<KeyRange>,
     has_lost_hints: bool,
     records: MetaRecords,
@@ -204,14 +209,17 @@ fn scan_partitions(
         let objects = StoreKey::range(first, last);
         let damage = find_damage(store, Keyspace::Objects, &objects)?;
         let treatment = ownership.action(partition, damage.max(min_damage));
+        let has_keys =
+            |range: &KeyRange| Ok(find_damage(store, Keyspace::Objects, range)? < Damage::Keys);
         match treatment {
             SalvageAction::Keep => report.intact.push(objects),
+            // After a gap in the log, a readable row may predate a tombstone that was collected since.
+            SalvageAction::Refill if min_damage == Damage::None => {
+                find_usable(first, last, MAX_REFILL_BISECT_DEPTH, &has_keys, &mut report.refilled)?;
+            }
             SalvageAction::Drop | SalvageAction::Refill => {}
             SalvageAction::Quarantine => report.partial.push(objects),
             SalvageAction::AcceptLoss => {
-                let has_keys = |range: &KeyRange| {
-                    Ok(find_damage(store, Keyspace::Objects, range)? < Damage::Keys)
-                };
                 find_usable(first, last, MAX_BISECT_DEPTH, &has_keys, &mut report.partial)?;
             }
         }
@@ -284,8 +292,8 @@ fn copy_ranges(
     for range in &report.hints {
         copy_range(store, copy, Keyspace::Hints, range)?;
     }
-    let (mut last_logged, total) = (Instant::now(), report.intact.len() + report.partial.len());
-    let mut done = 0;
+    let total = report.intact.len() + report.partial.len() + report.refilled.len();
+    let (mut last_logged, mut done) = (Instant::now(), 0);
     let mut log_progress = || {
         if last_logged.elapsed() >= PROGRESS_LOG_INTERVAL {
             last_logged = Instant::now();
@@ -296,6 +304,10 @@ fn copy_ranges(
     for range in &report.intact {
         log_progress();
         copy_range(store, copy, Keyspace::Objects, range)?;
+    }
+    for range in &report.refilled {
+        log_progress();
+        copy_readable(store, copy, Keyspace::Objects, range)?;
     }
     for range in &report.partial {
         log_progress();
@@ -319,6 +331,11 @@ fn record_losses(
     rounds.load(|_| true, copy)?;
     for (partition, treatment) in &report.damaged {
         treatment.record(*partition, &rounds, identity.store_boot, &mut batch);
+        // The refill covers these objects. If all owners are refilled, healing them would block the other refills.
+        if let (SalvageAction::Refill, Some(ring)) = (treatment, identity.ring()) {
+            let (first, last) = ring.partitions.range_of(*partition);
+            copy.drop_range(Keyspace::Meta, &quarantine_rows(&StoreKey::range(first, last)))?;
+        }
     }
     if report.count(SalvageAction::AcceptLoss) > 0 {
         batch.append(owner::renew(copy, identity)?);

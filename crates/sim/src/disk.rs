@@ -263,13 +263,13 @@ impl Disk {
         *self = Self::default();
     }
 
-    /// Removes all objects in a range, including damaged ones. Like a salvage, this also removes the key
+    /// Removes these objects, including damaged ones. Like a salvage, this also removes the key
     /// indexes. The node must be down.
-    pub fn drop_objects(&mut self, range: &KeyRange) {
-        self.visible[keyspace_index(Keyspace::Objects)].retain(|key, _| !range.contains(key));
+    pub fn drop_objects(&mut self, rows: &[Bytes]) {
+        self.visible[keyspace_index(Keyspace::Objects)].retain(|key, _| !rows.contains(key));
         self.visible[keyspace_index(Keyspace::Meta)]
             .retain(|key, _| !key_index_rows().contains(key));
-        self.damaged.retain(|(space, key)| *space != Keyspace::Objects || !range.contains(key));
+        self.damaged.retain(|(space, key)| *space != Keyspace::Objects || !rows.contains(key));
     }
 
     /// Corrupts the `nth` object, modulo the number of objects.

@@ -29,6 +29,7 @@ struct Identity {
     cluster: ClusterId,
     facts: Facts,
     votes: Votes,
+    expulsion: Option<RingVersion>,
     unsynced: Vec<(SaveId, Save)>,
 }
 
@@ -57,7 +58,13 @@ impl Member {
             ..Facts::default()
         };
         let cluster = layout.ring.cluster;
-        let identity = Identity { cluster, facts, votes: Votes::default(), unsynced: Vec::new() };
+        let identity = Identity {
+            cluster,
+            facts,
+            votes: Votes::default(),
+            expulsion: None,
+            unsynced: Vec::new(),
+        };
         let view = Arc::new(View::alone(me));
         Self {
             me,
@@ -107,6 +114,7 @@ impl Member {
             cluster: Some(self.identity.cluster),
             facts: self.identity.facts.clone(),
             votes: self.identity.votes.clone(),
+            expulsion: self.identity.expulsion,
         };
         let mut machine = Membership::new(config, restored, rng.into_random());
         let mut out = Vec::new();
@@ -154,6 +162,7 @@ impl Member {
             match save {
                 Save::Cluster { facts, .. } => self.identity.facts = *facts,
                 Save::Votes(votes) => self.identity.votes = votes,
+                Save::Expulsion(version) => self.identity.expulsion = Some(version),
             }
         }
     }

@@ -160,7 +160,8 @@ pub enum AdminError {
     /// The node has no ring yet, or is not a member of it.
     #[error(
         "this node is not a member of a cluster yet: plan and commit its join on a member. If it is \
-         leaving, use a member too, or `stator cluster recover --force` if all are lost for good"
+         leaving, use a member too, or `stator cluster recover --force` if all are lost for good. \
+         If it was removed, `stator cluster rescue` copies its data back"
     )]
     NotMember,
     /// The commit refers to an old plan.

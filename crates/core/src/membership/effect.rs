@@ -44,8 +44,8 @@ pub enum MembershipInput {
     LinkDown(NodeId),
     /// This peer did not respond to a shard's request in time.
     Suspect(NodeId),
-    /// A peer has refused this node because it was removed from the ring.
-    Expelled,
+    /// A peer has refused this node because it was removed from the ring. A seed's refusal doesn't name its sender.
+    Expelled { by: Option<NodeId> },
     /// A peer knows a newer ring.
     NewerRing { peer: NodeId, version: RingVersion },
     /// These buckets were created implicitly by their first write, with default properties.
@@ -90,6 +90,8 @@ pub enum Save {
     },
     /// This node's votes in the ring registers.
     Votes(Votes),
+    /// A member has refused this node as removed, while this was its newest ring.
+    Expulsion(RingVersion),
 }
 
 /// An effect of the membership machine.

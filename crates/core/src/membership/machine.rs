@@ -57,7 +57,7 @@ use crate::membership::facts::{Addresses, Facts, FactsDigest};
 use crate::membership::gossip::FactBase;
 use crate::membership::register::{Acceptor, Votes};
 use crate::random::Random;
-use crate::ring::{Member, RegionId, Ring, StagedChange, Weight};
+use crate::ring::{Member, RegionId, Ring, RingVersion, StagedChange, Weight};
 use crate::time::{Instant, Now, WallTime};
 use crate::token::PartitionCount;
 
@@ -129,6 +129,8 @@ pub struct RestoredState {
     pub cluster: Option<ClusterId>,
     pub facts: Facts,
     pub votes: Votes,
+    /// See [`Save::Expulsion`](super::effect::Save).
+    pub expulsion: Option<RingVersion>,
 }
 
 #[derive(Debug)]
@@ -148,8 +150,7 @@ pub struct Membership {
     conversions: conversion::Conversions,
     /// The last reported join state.
     join_state: Option<join::JoinState>,
-    /// Whether a member has refused this node as removed.
-    is_expelled: bool,
+    expulsion: Option<join::Expulsion>,
     /// When the member that shares this node's name first appeared to be down.
     namesake_down_since: Option<Instant>,
     /// The last join request that this node has staged since it started.
@@ -178,6 +179,9 @@ impl Membership {
         let facts = FactBase::new(restored.facts);
         let moves = moving::MoveState::from_facts(facts.facts(), config.me);
         let knows_cluster = restored.cluster.is_some();
+        // A newer ring may have reinstated the node.
+        let is_expelled = facts.ring().is_some_and(|ring| Some(ring.version) == restored.expulsion);
+        let expulsion = is_expelled.then_some(join::Expulsion::Confirmed);
         Self {
             cluster: restored.cluster,
             disk: disk::Disk::new(
@@ -197,7 +201,7 @@ impl Membership {
             attempt: None,
             conversions: conversion::Conversions::default(),
             join_state: None,
-            is_expelled: false,
+            expulsion,
             namesake_down_since: None,
             requested_join: None,
             published: view::PublishedView::default(),
@@ -220,6 +224,9 @@ impl Membership {
         self.set_time(now);
         if self.check_restored() {
             self.peers.next_heartbeat = now.instant;
+            if self.expulsion.is_some() {
+                self.report_removal();
+            }
             self.start_discovery();
             self.finish_step();
         }
@@ -255,7 +262,7 @@ impl Membership {
             MembershipInput::ShardInspected { shard, conversion, is_empty } => {
                 self.on_shard_inspected(shard, conversion, is_empty);
             }
-            MembershipInput::Expelled => self.on_expelled(),
+            MembershipInput::Expelled { by } => self.on_expelled(by),
             MembershipInput::ShardMoved { shard, progress } => self.on_shard_moved(shard, progress),
             MembershipInput::Saved(id) => self.on_saved(id),
             MembershipInput::Tick => self.timer = None,
@@ -270,6 +277,7 @@ impl Membership {
             return;
         }
         self.peers.on_message(self.now.instant, from);
+        self.on_accepted_by(from);
         self.deliver(from, message);
     }
 

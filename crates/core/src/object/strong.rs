@@ -175,18 +175,22 @@ impl StrongState {
     }
 
     /// Records a write, and evicts records of the same kind that exceed the count or age limit.
-    pub(crate) fn remember(&mut self, write: WriteRecord) {
+    pub(crate) fn remember(&mut self, write: WriteRecord, now: WallTime) {
         let max_records =
             if write.is_retryable { Self::MAX_RETRYABLE_WRITES } else { Self::MAX_RECENT_WRITES };
-        let count =
-            self.recent.iter().filter(|other| other.is_retryable == write.is_retryable).count();
-        let mut excess = (count + 1).saturating_sub(max_records);
+        let is_same_kind = |other: &WriteRecord| other.is_retryable == write.is_retryable;
+        let times = || {
+            self.recent.iter().filter(|other| is_same_kind(other)).map(|other| other.requested_at)
+        };
+        // Evicting a record from a fast clock first would make all writes until its time look forgotten.
+        let mut earliest = if times().count() >= max_records { times().min() } else { None };
+        let now = now.min(write.requested_at);
         let forgotten_until = &mut self.forgotten_until[usize::from(!write.is_retryable)];
         self.recent.retain(|other| {
-            let is_old = other.requested_at.after(Self::MAX_RECORD_AGE) < write.requested_at;
-            let should_evict = other.is_retryable == write.is_retryable && (excess > 0 || is_old);
+            let should_evict = is_same_kind(other)
+                && (earliest.take_if(|time| *time == other.requested_at).is_some()
+                    || other.requested_at.after(Self::MAX_RECORD_AGE) < now);
             if should_evict {
-                excess = excess.saturating_sub(1);
                 *forgotten_until = (*forgotten_until).max(other.requested_at);
             }
             !should_evict

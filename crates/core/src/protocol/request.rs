@@ -479,7 +479,7 @@ pub enum RequestError {
     Moving { partition: Partition },
     /// The disk is down to its reserve. Nothing was written.
     #[error(
-        "the disk of the node is nearly full: new values are refused until there is more space; reads and deletes still work"
+        "the disk of the node is nearly full: new values are refused until there is more space; reads and deletes still work, except that keys above 1 KiB may have to wait"
     )]
     DiskReserve,
     /// The node has no ring yet, has left the cluster, or is in a region that joins or leaves.

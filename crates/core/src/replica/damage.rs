@@ -6,15 +6,16 @@ use super::commits::Waiter;
 use super::merge::{Durability, MergeError};
 use super::quarantine::Damaged;
 use super::read::{LoadError, OldState};
-use super::{NewState, Replica, Unreadable};
+use super::{NewState, Replica, Unreadable, decode_record};
 use crate::encoded::EncodedState;
 use crate::merkle::LeafIndex;
 use crate::object::{Content, ObjectKey, StrongState};
 use crate::protocol::effect::{Effect, Effects};
 use crate::protocol::observe::Observation;
-use crate::protocol::store::{Batch, ReadStore};
+use crate::protocol::store::{Batch, Keyspace, ReadStore};
 use crate::replica::StoreKey;
 use crate::strong::{Change, Condition, Work, Write};
+use crate::time::Instant;
 use crate::token::Partition;
 
 impl Replica {
@@ -120,7 +121,36 @@ impl Replica {
         self.quarantine.insert(store_key, name, partition, damaged, &mut self.commits, out);
     }
 
-    /// Recomputes the leaves of released objects. After a passing I/O error, a row is readable again without any write
+    /// Releases the objects whose damage was a passing I/O error. No other owner may be able to heal them.
+    pub fn release_intact(&mut self, now: Instant, store: &dyn ReadStore, out: &mut Effects) {
+        for store_key in self.quarantine.take_rereads(now) {
+            if self.buffer.get(store_key.as_bytes()).is_none()
+                && let Ok(Some(record)) = store.get(Keyspace::Objects, store_key.as_bytes())
+                && let Ok((key, state)) = decode_record(&store_key, &record)
+                && state.decode().is_ok()
+            {
+                self.index_released(&key, &state, out);
+                self.quarantine.release(&store_key, &mut self.commits, out);
+                out.push(Effect::Observe(Observation::DamageHealed { key }));
+            }
+        }
+    }
+
+    /// Adds an object to the key indexes, whose build skips unreadable rows. Must precede its release.
+    fn index_released(&mut self, key: &ObjectKey, encoded: &EncodedState, out: &mut Effects) {
+        if self.key_indexes.covers(key)
+            && !self.lifecycles.is_dropped(key)
+            && let Ok(state) = encoded.decode()
+        {
+            let mut batch = Batch::new();
+            self.key_indexes.on_write(key, true, Some((encoded, &state)), &mut batch);
+            if !batch.is_empty() {
+                self.commits.write(batch, out);
+            }
+        }
+    }
+
+    /// Recomputes the leaves and counts of released objects. After a passing I/O error, a row is readable again without any write
     /// that would put it back into its tree.
     #[inline]
     pub fn restore_released(&mut self, store: &dyn ReadStore, out: &mut Effects) {
@@ -130,7 +160,13 @@ impl Replica {
         for store_key in std::mem::take(&mut self.quarantine.released) {
             if let Some((partitions, token)) = self.trees.partitions().zip(store_key.token()) {
                 let leaf = LeafIndex::for_token(partitions, token);
-                self.invalidate_leaf(&store_key, partitions.partition_of(token), leaf, out);
+                let partition = partitions.partition_of(token);
+                self.invalidate_leaf(&store_key, partition, leaf, out);
+                let tree = self.trees.get_mut(partition);
+                for tree in tree.into_iter().chain(self.scrub.tree_covering(partition, &store_key))
+                {
+                    tree.forget_bucket_counts();
+                }
             }
         }
         self.recompute_dirty_leaves(store);
@@ -171,6 +207,13 @@ impl Replica {
         match theirs {
             Some(state) => drop(self.merge_state(key, state, store, out)?),
             None => self.drop_damaged(&store_key, key, store, out)?,
+        }
+        if self.key_indexes.covers(key)
+            && let OldState::State(state) = self
+                .load_full_for_write(&store_key, key, store, out)
+                .map_err(MergeError::Unreadable)?
+        {
+            self.index_released(key, &state, out);
         }
         if self.quarantine.is_newly_damaged(&store_key) {
             let message = "the data written since it was quarantined is damaged too";

@@ -9,6 +9,7 @@ use super::marks::{Extent, Marks, PassStep};
 use super::rows::Rows;
 use crate::encoded::EncodedState;
 use crate::object::{ObjectKey, ObjectState, StrongState};
+use crate::protocol::effect::DiskLevel;
 use crate::protocol::store::{Due, Keyspace, ReadStore};
 use crate::time::{Stamp, WallTime};
 use crate::token::{Partition, PartitionCount};
@@ -105,14 +106,15 @@ pub(crate) struct Expiry {
 pub(super) struct ExpiryStep<'a> {
     pass: PassStep<'a>,
     may_strip: bool,
+    disk: DiskLevel,
     strong_keys: Vec<ObjectKey>,
     /// The head of the last member visited, and its floor on disk.
     last_floor: Option<(ObjectKey, Stamp)>,
 }
 
 impl<'a> ExpiryStep<'a> {
-    pub(super) const fn new(pass: PassStep<'a>, may_strip: bool) -> Self {
-        Self { pass, may_strip, strong_keys: Vec::new(), last_floor: None }
+    pub(super) const fn new(pass: PassStep<'a>, may_strip: bool, disk: DiskLevel) -> Self {
+        Self { pass, may_strip, disk, strong_keys: Vec::new(), last_floor: None }
     }
 }
 
@@ -164,11 +166,16 @@ impl Expiry {
     ) -> Option<ObjectState> {
         let state = encoded.decode().ok()?;
         if key.is_member() {
-            return without_deleted(&state, durable_floor(key, &mut step.last_floor, store));
+            let floor = durable_floor(key, &mut step.last_floor, store);
+            return without_deleted(&state, floor)
+                .filter(|_| !self.postpone_if_full(step, key, now));
         }
         let expiry = DueTimes::for_row(key, encoded, &state, now).expire?;
         if expiry > now {
             self.mark(key, extent_of(key, &state), expiry);
+            return None;
+        }
+        if self.postpone_if_full(step, key, now) {
             return None;
         }
         let is_plain = !encoded.is_strong();
@@ -183,6 +190,15 @@ impl Expiry {
             step.strong_keys.push(key.clone());
         }
         None
+    }
+
+    /// Reschedules a row if the disk has no room to rewrite it. Returns whether it did.
+    fn postpone_if_full(&mut self, step: &ExpiryStep<'_>, key: &ObjectKey, now: WallTime) -> bool {
+        let is_full = !step.disk.fits_tombstone(key);
+        if is_full {
+            self.mark(key, Extent::Leaf, now.after(RETRY_AFTER));
+        }
+        is_full
     }
 
     pub(super) fn finish(&mut self, step: ExpiryStep<'_>) -> ExpiryOutcome {

@@ -17,7 +17,7 @@ use crate::encoded::EncodedState;
 use crate::identity::ActorId;
 use crate::object::{Content, ObjectKey, ObjectState};
 use crate::protocol::collect::{Candidate, CollectRound, DropCounts};
-use crate::protocol::effect::{Effects, Ticket};
+use crate::protocol::effect::{DiskLevel, Effects, Ticket};
 use crate::protocol::store::{Due, ReadStore, RowSummary};
 use crate::time::WallTime;
 use crate::token::Partition;
@@ -127,12 +127,16 @@ impl Replica {
         &mut self,
         safe_time: impl Fn(&ObjectKey) -> WallTime,
         may_strip: bool,
+        disk: DiskLevel,
         partitions: &[Partition],
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> ExpiryOutcome {
-        let mut step =
-            ExpiryStep::new(PassStep::new(partitions, &self.limits, self.now.wall), may_strip);
+        let mut step = ExpiryStep::new(
+            PassStep::new(partitions, &self.limits, self.now.wall),
+            may_strip,
+            disk,
+        );
         while let Some((key, encoded)) =
             self.expiry.next_row(&mut step, &Rows::new(&self.buffer, &self.quarantine, store))
         {

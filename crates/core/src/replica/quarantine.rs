@@ -8,6 +8,7 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
@@ -24,6 +25,10 @@ use crate::time::{Deadline, Instant};
 use crate::token::{Partition, PartitionCount, Token};
 
 const PREFIX: &[u8] = b"quarantine/";
+/// The delay until a damaged row is read again. It doubles, since a read of a bad sector can take seconds.
+const MIN_REREAD_DELAY: Duration = Duration::from_secs(30);
+const MAX_REREAD_DELAY: Duration = Duration::from_hours(1);
+const MAX_REREADS_PER_STEP: usize = 64;
 
 /// Stored bytes that have a wrong checksum or can't be decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,11 +63,20 @@ struct QuarantineEntry {
     is_written: bool,
     /// Whether the latest write since quarantine stored a complete value rather than a partial typed change.
     is_replaced: bool,
+    /// When to read the row again, and the last delay. `None` if the damaged bytes may have been overwritten.
+    reread: Option<(Instant, Duration)>,
 }
 
 impl QuarantineEntry {
     fn new(partition: Partition, name: Option<ObjectKey>) -> Self {
-        Self { partition, name, healable_from: None, is_written: false, is_replaced: false }
+        Self {
+            partition,
+            name,
+            healable_from: None,
+            is_written: false,
+            is_replaced: false,
+            reread: None,
+        }
     }
 }
 
@@ -92,7 +106,20 @@ impl Quarantine {
     pub(super) fn on_write(&mut self, store_key: &StoreKey, state: &ObjectState) {
         if let Some(entry) = self.objects.get_mut(store_key) {
             (entry.is_written, entry.is_replaced) = (true, state.entries().is_empty());
+            entry.reread = None;
         }
+    }
+
+    /// Returns the unchanged rows that are due to be read again, and schedules their next read.
+    pub(super) fn take_rereads(&mut self, now: Instant) -> Vec<StoreKey> {
+        let due = self.objects.iter_mut().filter_map(|(store_key, entry)| {
+            let (at, delay) = entry.reread.as_mut().filter(|(at, _)| *at <= now)?;
+            let has_waited = !delay.is_zero();
+            *delay = (2 * *delay).clamp(MIN_REREAD_DELAY, MAX_REREAD_DELAY);
+            *at = now.after(*delay);
+            has_waited.then(|| store_key.clone())
+        });
+        due.take(MAX_REREADS_PER_STEP).collect()
     }
 
     /// Removes the objects of a partition that was handed over, and returns their keys.
@@ -312,7 +339,9 @@ impl Quarantine {
             }
             existing.name = name.cloned();
         } else {
-            let entry = QuarantineEntry::new(partition, name.cloned());
+            let reread = Some((Instant::default(), Duration::ZERO));
+            let entry =
+                QuarantineEntry { reread, ..QuarantineEntry::new(partition, name.cloned()) };
             self.objects.insert(store_key.clone(), entry);
         }
         let mut batch = Batch::new();
@@ -341,6 +370,12 @@ impl Quarantine {
 /// The key of an object's quarantine record in [`Keyspace::Meta`].
 pub fn quarantine_row(store_key: &StoreKey) -> Bytes {
     [PREFIX, &store_key.fingerprint()].concat().into()
+}
+
+/// The quarantine records of a range of objects.
+pub fn quarantine_rows(objects: &KeyRange) -> KeyRange {
+    let [from, to] = [&objects.from, &objects.to].map(|token| [PREFIX, token].concat().into());
+    KeyRange { from, to }
 }
 
 fn row_value(store_key: &StoreKey, name: Option<&ObjectKey>) -> Bytes {
@@ -401,12 +436,15 @@ pub fn drop_lost_objects(
         else {
             continue;
         };
+        let mut description = describe(&store_key, name.as_ref());
         if rewritten_state(&store_key, store).is_none() {
             batch.delete(Keyspace::Objects, store_key.as_bytes().clone());
+        } else {
+            description.push_str(", except for its readable state");
         }
         batch.delete(Keyspace::Meta, row.key);
         delete_snapshot(batch, partition);
-        dropped.push(describe(&store_key, name.as_ref()));
+        dropped.push(description);
     }
     Ok(dropped)
 }

@@ -3,8 +3,8 @@
 //!
 //! | damage | other owners exist | this node is the sole owner |
 //! | --- | --- | --- |
-//! | values of known keys | dropped and refilled | kept; these keys are quarantined |
-//! | unknown keys | dropped and refilled | kept, but only once an operator has accepted the loss |
+//! | values of known keys | refilled | kept; these keys are quarantined |
+//! | unknown keys | refilled | kept, but only once an operator has accepted the loss |
 
 use super::readable::mark_partitions_lost;
 use super::{Rounds, delete_snapshot};
@@ -30,7 +30,7 @@ pub enum SalvageAction {
     Keep,
     /// Drop the partition, since this node doesn't own it.
     Drop,
-    /// Drop the partition and refill it from the other owners.
+    /// Refill the partition from the other owners. Rows that are known to be current stay, in case those have lost them.
     Refill,
     /// Keep the readable data, and quarantine the keys of lost values.
     Quarantine,

@@ -55,7 +55,7 @@ impl Expirer {
         let may_strip = cx.view.all_support(Feature::Stripping);
         let safe_time = |key: &ObjectKey| cx.view.safe_time(partition_of(cx.view, key), cx.now);
         let ExpiryOutcome { strong_keys, bytes } =
-            cx.replica.expire(safe_time, may_strip, &partitions, cx.store, cx.out);
+            cx.replica.expire(safe_time, may_strip, cx.disk, &partitions, cx.store, cx.out);
         cx.budget.spend(cx.now.instant, bytes);
         for key in strong_keys {
             if is_first_healthy_primary(&key, cx) {

@@ -241,10 +241,12 @@ impl StrongKeys {
         let (id, info) = (self.get_or_create_proposer(&call.key, &mut cx), call.info);
         let safe_time = (work == Work::Repair)
             .then(|| cx.view.safe_time(partition_of(cx.view, &call.key), cx.now));
+        let dropped_at = cx.view.lifecycles.dropped_at(call.key.bucket(), cx.now.wall);
         self.requests.insert(info.id, PendingRequest { call, executor: Executor::Local(id) });
         let request = Request { id: info.id.to_bits(), deadline: info.deadline, work };
         self.step_proposer(id, host, |proposer, draw, now, step| {
             proposer.safe_time = safe_time.unwrap_or(proposer.safe_time);
+            proposer.dropped_at = dropped_at;
             proposer.request(request, draw, now, step);
         });
     }

@@ -333,6 +333,7 @@ impl Tasks {
     }
 
     fn start_healing(&mut self, cx: &mut StepContext<'_>) {
+        cx.replica.release_intact(cx.now.instant, cx.store, cx.out);
         let owned: Vec<Partition> = cx.slot.partitions_with_data(cx.view).collect();
         for partition in owned {
             let healable = cx.replica.quarantine.healable(partition, cx.now.instant);

@@ -133,6 +133,8 @@ pub struct Proposer {
     pub safe_time: WallTime,
     /// See [`Now::undisputed_time`].
     pub dissent: Option<ClockOrigin>,
+    /// When the key's bucket was last dropped.
+    pub dropped_at: Option<WallTime>,
 }
 
 #[derive(Clone, Debug)]
@@ -217,6 +219,7 @@ impl Proposer {
             transfer_time: Duration::ZERO,
             safe_time: WallTime::default(),
             dissent: None,
+            dropped_at: None,
         }
     }
 
@@ -568,6 +571,10 @@ impl Proposer {
                 outcomes.push(Outcome::Done(state.clone()));
                 continue;
             };
+            if self.dropped_at.is_some_and(|time| write.is_overtaken(&state, time)) {
+                outcomes.push(Outcome::Forgotten);
+                continue;
+            }
             outcomes.push(match write.apply(&mut state, version, now.wall) {
                 ApplyOutcome::Applied => {
                     version = version.max(state.version + 1);

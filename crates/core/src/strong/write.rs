@@ -260,7 +260,24 @@ impl Write {
         // with client-chosen ids.
         let is_retryable = self.has_client_id || self.may_be_applied;
         let version = if is_refused { 0 } else { state.visible_version() };
-        state.remember(WriteRecord { id, is_retryable, is_refused, requested_at, version, sum });
+        state.remember(
+            WriteRecord { id, is_retryable, is_refused, requested_at, version, sum },
+            now,
+        );
+    }
+
+    /// Whether this write dates from before a drop, which has erased any record of it, and would undo a later write.
+    /// A write that names the current version was sent after the drop, whatever its clock says.
+    pub(super) fn is_overtaken(&self, state: &StrongState, dropped_at: WallTime) -> bool {
+        self.has_client_id
+            && self.requested_at < dropped_at
+            && self.condition.holds(state)
+            && !matches!(&self.condition, Condition::Versions(_) if state.value().is_some())
+            && state.recent.iter().all(|record| record.id != self.id)
+            && state
+                .recent
+                .iter()
+                .any(|record| !record.is_refused && record.requested_at >= dropped_at)
     }
 
     /// Whether the record of this write may already have been dropped.
@@ -420,6 +437,17 @@ mod tests {
         }
         let retry = Write { may_be_applied: true, ..add(1, 1) };
         assert!(matches!(retry.apply(&mut state, 2, NOW), ApplyOutcome::AlreadyApplied(_)));
+    }
+
+    #[test]
+    fn fast_client_does_not_block_others() {
+        let (mut state, now) = (StrongState::default(), NOW.as_millis());
+        assert_eq!(add(1, now + 50_000).apply(&mut state, 1, NOW), ApplyOutcome::Applied);
+        for number in 100..1_200 {
+            let write = Write { may_be_applied: true, ..add(number.into(), now + number) };
+            assert_eq!(write.apply(&mut state, 1, NOW), ApplyOutcome::Applied, "{number}");
+        }
+        assert_eq!(state.recent.len(), StrongState::MAX_RETRYABLE_WRITES);
     }
 
     #[test]

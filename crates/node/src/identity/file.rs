@@ -37,6 +37,8 @@ pub(super) enum FileKind {
     Join,
     /// When the last complete backup ended.
     Backup,
+    /// The ring that the node had when it learned of its removal.
+    Removed,
 }
 
 impl FileKind {
@@ -48,6 +50,7 @@ impl FileKind {
             Self::Votes => "votes",
             Self::Join => "join",
             Self::Backup => "backup",
+            Self::Removed => "removed",
         }
     }
 
@@ -59,6 +62,7 @@ impl FileKind {
             Self::Votes => 3,
             Self::Join => 4,
             Self::Backup => 5,
+            Self::Removed => 6,
         }
     }
 }

@@ -96,7 +96,7 @@ impl Peers {
             LinkEvent::Down(node) => MembershipInput::LinkDown(node),
             LinkEvent::Expelled(node) => {
                 self.tried.insert(node);
-                MembershipInput::Expelled
+                MembershipInput::Expelled { by: Some(node) }
             }
         }
     }
@@ -118,7 +118,7 @@ impl Peers {
                     me.join_status.on_seed_refused(address.clone(), error.to_string());
                     tracing::warn!(%address, %error, "a node named with --join refuses this one");
                     if is_expulsion(&error) {
-                        inbox.push(SocketEvent::Input(MembershipInput::Expelled));
+                        inbox.push(SocketEvent::Input(MembershipInput::Expelled { by: None }));
                     }
                 }
             }

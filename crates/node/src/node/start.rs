@@ -494,10 +494,12 @@ fn advertised_addresses(configured: &Addresses, peer_address: SocketAddr) -> Add
 }
 
 fn restored_state(identity: Identity) -> RestoredState {
+    let expulsion = identity.expulsion();
     let (cluster, facts) = identity.cluster.unzip();
     RestoredState {
         cluster,
         facts: facts.unwrap_or_default(),
         votes: identity.votes.unwrap_or_default(),
+        expulsion,
     }
 }

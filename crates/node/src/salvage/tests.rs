@@ -7,6 +7,7 @@ use stator_core::identity::{BootNonce, ClusterId, NodeId};
 use stator_core::lifecycle::Databases;
 use stator_core::membership::facts::Facts;
 use stator_core::protocol::store::{ReadStore, ScanItem};
+use stator_core::replica::quarantine_row;
 use stator_core::ring::{Region, Ring, RingCache, RingVersion};
 use stator_core::token::PartitionCount;
 use stator_store::{DiskEngine, FjallSettings};
@@ -186,19 +187,22 @@ fn marked_partitions(store: &dyn Store, prefix: &str) -> Vec<u32> {
     suffixes.map(|rest| u32::from_be_bytes(rest.try_into().expect("a partition"))).collect()
 }
 
+/// Counts the objects, and checks that only those near the damage are missing.
+fn count_salvaged_objects(store: &dyn Store) -> u64 {
+    let keys = all_keys(store, Keyspace::Objects);
+    let is_missing = |index: &u64| !keys.contains(&token_key(DAMAGED_PARTITION, *index));
+    let lost = (0..PER_PARTITION).filter(is_missing).count() as u64;
+    assert!(is_missing(&(PER_PARTITION / 2)) && lost < PER_PARTITION / 2, "{lost} are lost");
+    assert_eq!(keys.len() as u64, TOTAL_OBJECTS - lost, "other partitions are whole");
+    keys.len() as u64
+}
+
 #[test]
-fn only_damaged_partition_is_dropped_and_marked() {
+fn damaged_partition_keeps_readable_rows_and_is_marked() {
     let fixture = Fixture::new();
     fixture.damage("objects", DAMAGED_PARTITION);
     let store = fixture.salvage();
-    let surviving: BTreeSet<u32> = all_keys(&*store, Keyspace::Objects)
-        .iter()
-        .map(|key| u32::from(key[0]) * PARTITIONS / 256)
-        .collect();
-    let expected: BTreeSet<u32> =
-        (0..PARTITIONS).filter(|&p| p != DAMAGED_PARTITION.get()).collect();
-    assert_eq!(surviving, expected);
-    assert_eq!(all_keys(&*store, Keyspace::Objects).len() as u64, TOTAL_OBJECTS - PER_PARTITION);
+    let kept_count = count_salvaged_objects(&*store);
     assert_eq!(all_keys(&*store, Keyspace::Hints).len() as u64, TOTAL_OBJECTS, "hints are kept");
     assert_eq!(
         marked_partitions(&*store, "unsettled/"),
@@ -221,7 +225,7 @@ fn only_damaged_partition_is_dropped_and_marked() {
     drop(store);
     assert_eq!(
         all_keys(&*fixture.open().store, Keyspace::Objects).len() as u64,
-        TOTAL_OBJECTS - PER_PARTITION,
+        kept_count,
         "after reopening"
     );
 }
@@ -307,14 +311,13 @@ fn interrupted_salvage_restarts_or_completes() {
     let fixture = Fixture::new();
     fixture.damage("objects", DAMAGED_PARTITION);
     let (store, root) = (fixture.data_dir.store(), fixture.root.path());
-    let expected_objects = TOTAL_OBJECTS - PER_PARTITION;
 
     // A crash while the copy was being made.
     fs::create_dir(root.join("store.salvage")).expect("made");
     fs::write(root.join("store.salvage/lock"), "half").expect("written");
     fixture.data_dir.resume_salvage().expect("resumed");
     assert!(!root.join("store.salvage").exists(), "its space may be needed to open the store");
-    drop(fixture.salvage());
+    let expected_objects = count_salvaged_objects(&*fixture.salvage());
     assert_eq!(all_keys(&*fixture.open().store, Keyspace::Objects).len() as u64, expected_objects);
 
     // A crash when the copy was complete but the damaged store still in place: the copy is not needed.
@@ -327,4 +330,20 @@ fn interrupted_salvage_restarts_or_completes() {
     fixture.data_dir.resume_salvage().expect("resumed");
     assert_eq!(all_keys(&*fixture.open().store, Keyspace::Objects).len() as u64, expected_objects);
     assert!(!root.join("store.salvaged").exists());
+}
+
+#[test]
+fn refill_replaces_quarantine() {
+    let (fixture, mut batch) = (Fixture::new(), Batch::new());
+    let keys = [DAMAGED_PARTITION, Partition::new(6)]
+        .map(|partition| StoreKey::from_bytes(token_key(partition, 0)));
+    for key in &keys {
+        mark_quarantined(&mut batch, key);
+    }
+    let store = fixture.open().store;
+    store.write(&[batch]).and_then(|()| store.sync()).expect("written");
+    drop(store);
+    fixture.damage("objects", DAMAGED_PARTITION);
+    let records = all_keys(&*fixture.salvage(), Keyspace::Meta);
+    assert_eq!(keys.map(|key| records.contains(&quarantine_row(&key))), [false, true]);
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use stator_core::identity::NodeId;
 use stator_core::object::ObjectKey;
 use stator_core::protocol::effect::{DiskLevel, Input};
-use stator_core::protocol::store::Batch;
+use stator_core::protocol::store::{Batch, Keyspace};
 use stator_core::replica::{StoreKey, readable};
 use stator_core::token::Partition;
 use stator_core::version::VersionVector;
@@ -112,7 +112,7 @@ impl World {
     }
 
     /// Simulates a crash that leaves one of the node's partitions unreadable. As with `salvage` in
-    /// production, the whole partition is dropped and marked as lost. Returns `false` if `may_destroy`
+    /// production, it loses some or all rows and is marked as lost. Returns `false` if `may_destroy`
     /// forbids it or the node doesn't own the chosen partition.
     pub(super) fn lose_partition(&mut self, node: usize) -> bool {
         if !self.may_destroy(node) {
@@ -140,7 +140,11 @@ impl World {
         let mut marks = Batch::new();
         readable::mark_partitions_lost(&mut marks, [partition]);
         let disk = &mut self.nodes[node].disk;
-        disk.drop_objects(&StoreKey::range(first, last));
+        let range = StoreKey::range(first, last);
+        let rows = disk.keys(Keyspace::Objects).filter(|row| range.contains(row));
+        let every = 1 + (partition.index() + node) % 3;
+        let damaged = disk.damaged_objects().filter(|row| range.contains(row));
+        disk.drop_objects(&rows.step_by(every).chain(damaged).cloned().collect::<Vec<_>>());
         disk.write_now(marks);
         true
     }

@@ -65,6 +65,8 @@ impl Membership {
             AdminRequest::Status => return Ok(Some(AdminResponse::Status(self.status()))),
             AdminRequest::Plan => return self.plan().map(|plan| Some(AdminResponse::Plan(plan))),
             AdminRequest::Bucket(bucket) => return self.bucket(&bucket).map(Some),
+            // After a forced recovery, the removed nodes still have a majority of their old ring.
+            _ if self.expulsion.is_some() => return Err(AdminError::NotMember),
             AdminRequest::Buckets => return self.list_buckets(id, deadline, None).map(|()| None),
             AdminRequest::DropBucket(bucket) => {
                 return self.start_drop(id, bucket, deadline).map(|()| None);

@@ -171,6 +171,12 @@ impl Membership {
         self.out.push(MembershipEffect::Save { id, save: Save::Votes(votes) });
     }
 
+    /// Saves an expulsion, so that the node takes no writes if it restarts while it is cut off.
+    pub(super) fn save_expulsion(&mut self, version: RingVersion) {
+        let id = self.disk.next_id();
+        self.out.push(MembershipEffect::Save { id, save: Save::Expulsion(version) });
+    }
+
     /// Sends a message once the current votes are durable.
     pub(super) fn send_after_votes(&mut self, to: NodeId, message: MembershipMessage) {
         match self.disk.votes_in_flight.last() {

@@ -36,6 +36,15 @@ pub(super) enum JoinState {
     Removed(RingVersion),
 }
 
+/// The evidence that this node was removed without its knowledge.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Expulsion {
+    /// A seed says so. It may itself be a removed node that has forced a ring, so any member can overrule it.
+    Alleged,
+    /// A member says so.
+    Confirmed,
+}
+
 /// A node's search for its cluster, or for members whose addresses have changed.
 #[derive(Debug)]
 pub(super) struct Discovery {
@@ -150,6 +159,14 @@ impl Membership {
         self.remember_contact(contact);
     }
 
+    /// Asks the members in another joiner's facts for the ring, if this node has none yet.
+    pub(super) fn contact_members(&mut self, facts: &Facts) {
+        let (None, Some(ring)) = (self.facts.ring(), &facts.ring) else { return };
+        for fact in ring.members.keys().filter_map(|member| facts.nodes.get(member)) {
+            self.out.push(MembershipEffect::Introduce(fact.addresses.peer.clone()));
+        }
+    }
+
     pub(super) fn remember_contact(&mut self, contact: NodeId) {
         if let Some(discovery) = &mut self.discovery {
             discovery.contacts.insert(contact);
@@ -164,9 +181,12 @@ impl Membership {
     pub(super) fn request_join(&mut self) {
         let me = self.config.me;
         let Some(ring) = self.facts.ring().filter(|_| !self.stopped).cloned() else { return };
-        // A removed node can't rejoin under the same id, but a cancellation may reinstate it.
+        // A removed node can't rejoin under the same id, but a cancellation may reinstate it. And the member that expelled
+        // it may have forced a ring of its own, and been removed since.
+        let may_return =
+            ring.reinstated > 0 || self.expulsion.is_some() && !ring.dead.contains(&me);
         if let Some(JoinState::Removed(version)) = self.join_state
-            && !(version < ring.version && ring.reinstated > 0 && ring.members.contains_key(&me))
+            && !(version < ring.version && may_return && ring.members.contains_key(&me))
         {
             return;
         }
@@ -174,6 +194,7 @@ impl Membership {
             if self.is_removed() {
                 // A member that missed the cancelled ring would spread this node's staged departure again.
                 self.stage_own(me, None);
+                self.expulsion = None;
             }
             return self.report_join_state(JoinState::Member);
         }
@@ -249,12 +270,49 @@ impl Membership {
         self.out.push(MembershipEffect::Observe(observation));
     }
 
-    /// Handles a member's notice that this node was removed from the ring. A node that was down during its
+    /// Handles a peer's notice that this node was removed from the ring. A node that was down during its
     /// removal can't learn of it by gossip.
-    pub(super) fn on_expelled(&mut self) {
-        self.is_expelled = true;
+    pub(super) fn on_expelled(&mut self, by: Option<NodeId>) {
+        let is_accepted =
+            self.peers.all().any(|node| self.is_live_member(node) && self.is_reachable(node));
+        let is_removed = |node| {
+            let facts = self.facts.facts();
+            facts.dead().contains(&node)
+                || !facts.is_leaving(node)
+                    && facts.ring.iter().any(|ring| ring.removed.contains(&node))
+        };
+        // The only member can't be removed without its own vote.
+        let is_alone = self.ring_as_member().is_some_and(|ring| ring.members.len() == 1)
+            && !self.is_change_in_progress();
+        if by.map_or(is_accepted || is_alone, is_removed) {
+            return;
+        }
+        let version = self.report_removal();
+        if by.is_none() {
+            self.expulsion.get_or_insert(Expulsion::Alleged);
+        } else if self.expulsion.replace(Expulsion::Confirmed) != Some(Expulsion::Confirmed) {
+            self.save_expulsion(version);
+        }
+    }
+
+    /// Reports that this node was removed. Returns the version of its ring.
+    pub(super) fn report_removal(&mut self) -> RingVersion {
         let version = self.facts.ring().map_or(RingVersion::NONE, |ring| ring.version);
         self.report_join_state(JoinState::Removed(version));
+        version
+    }
+
+    /// Withdraws an alleged expulsion, since a member that knew of it would send nothing.
+    pub(super) fn on_accepted_by(&mut self, peer: NodeId) {
+        if self.expulsion == Some(Expulsion::Alleged) && self.is_live_member(peer) {
+            (self.expulsion, self.join_state) = (None, None);
+        }
+    }
+
+    fn is_live_member(&self, peer: NodeId) -> bool {
+        peer != self.config.me
+            && self.facts.ring().is_some_and(|ring| ring.members.contains_key(&peer))
+            && !self.facts.facts().dead().contains(&peer)
     }
 
     /// Whether this node was removed from the ring, as far as it knows.

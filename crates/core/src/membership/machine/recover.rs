@@ -33,7 +33,8 @@ impl Membership {
         let is_leaver = facts.is_leaving(me) && !dead.contains(&me);
         let ring = if is_leaver { self.facts.ring() } else { self.ring_as_member() };
         // The others refuse an expelled node, so they look down to it.
-        let ring = ring.filter(|_| !self.is_expelled).cloned().ok_or(AdminError::NotMember)?;
+        let ring =
+            ring.filter(|_| self.expulsion.is_none()).cloned().ok_or(AdminError::NotMember)?;
         let is_down =
             |node| self.is_down(node) && reviewed.is_none_or(|nodes| nodes.contains(&node));
         let (down, live): (Vec<NodeId>, Vec<NodeId>) =
@@ -82,7 +83,7 @@ impl Membership {
     }
 
     /// Whether a member was seen since this node started, and is not suspected.
-    fn is_reachable(&self, node: NodeId) -> bool {
+    pub(super) fn is_reachable(&self, node: NodeId) -> bool {
         let was_seen = self.peers.detector(node).is_some_and(Detector::was_seen);
         node == self.config.me || was_seen && !self.peers.suspected.contains_key(&node)
     }

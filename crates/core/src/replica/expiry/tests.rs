@@ -70,8 +70,14 @@ impl Node {
     fn expire(&mut self, after: Duration, may_strip: bool) -> ExpiryOutcome {
         let (now, mut out) = (EXPIRY.after(after).before(EXPIRY_GRACE), Effects::new());
         self.replica.expiry.start_pass(PARTITION, now);
-        let outcome =
-            self.replica.expire(|_: &ObjectKey| now, may_strip, &[PARTITION], &self.disk, &mut out);
+        let outcome = self.replica.expire(
+            |_: &ObjectKey| now,
+            may_strip,
+            DiskLevel::Enough,
+            &[PARTITION],
+            &self.disk,
+            &mut out,
+        );
         self.sync(&mut out);
         outcome
     }

@@ -265,3 +265,30 @@ fn damaged_key_excludes_replica_from_listings() {
         replica.list_keys(&Node::request(b""), [PARTITION].into(), disk, out).expect("readable");
     assert_eq!((page.is_building, page.partitions), (false, Vec::new()));
 }
+
+#[test]
+fn key_is_listed_and_counted_after_passing_error() {
+    for is_healed in [false, true] {
+        let (mut node, key) = (Node::start(Disk::default(), 1), object("b", b"one"));
+        node.put("b", b"one");
+        node.sync();
+        let mut node = Node::start(node.disk, 2);
+        node.disk.damaged.push(key.store_key().as_bytes().clone());
+        assert!(node.keys(b"").is_empty());
+        let (Node { replica, disk, out }, hour) = (&mut node, Duration::from_hours(1));
+        while replica.scrub(Now::default(), hour, u64::MAX, disk, out).is_some() {}
+        disk.damaged.clear();
+        let start = Now::default().instant;
+        if is_healed {
+            assert_eq!(replica.quarantine.healable(PARTITION, start).count(), 0);
+            replica.heal(&key, None, WAITER, disk, out).expect("readable");
+        } else {
+            replica.release_intact(start, disk, out);
+            replica.release_intact(start.after(hour), disk, out);
+        }
+        replica.restore_released(disk, out);
+        assert!(!replica.is_bucket_empty(PARTITION, key.bucket()));
+        node.sync();
+        assert_eq!(node.keys(b""), [b"one"]);
+    }
+}

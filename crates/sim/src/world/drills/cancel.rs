@@ -230,7 +230,8 @@ fn expelled_leaver_cannot_force_ring() {
     run_drill(1, 8, |drill| {
         let new = start_replacing(drill, 0);
         drill.split(&[new], 600);
-        drill.world.step_membership(0, MembershipInput::Expelled);
+        let by = Some(drill.world.layout.nodes[new]);
+        drill.world.step_membership(0, MembershipInput::Expelled { by });
         recover(drill, 0);
         assert_eq!(drill.world.stats.declared_dead, 0);
     });

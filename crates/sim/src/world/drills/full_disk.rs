@@ -1,12 +1,14 @@
 //! A write that a limit refuses changes nothing.
 
 use bytes::Bytes;
+use stator_core::object::ObjectKey;
 use stator_core::protocol::effect::{DiskLevel, Input};
 use stator_core::protocol::request::{Outcome, RequestError};
 use stator_core::types::{Document, Update};
 use stator_db::{Expiry, Mutation, Put, json};
 
 use super::{Drill, add, in_field, key, run_drill};
+use crate::inspect::durable_object;
 
 fn fill_disks(drill: &mut Drill, level: DiskLevel) {
     for node in drill.world.live_members() {
@@ -59,5 +61,29 @@ fn tombstones_of_long_keys_leave_room_for_merges() {
         assert_eq!(drill.write(0, &long, Mutation::Delete), Err(RequestError::DiskReserve.into()));
         fill_disks(drill, DiskLevel::Reserve);
         assert_eq!(drill.write(0, &long, Mutation::Delete), Ok(()));
+    });
+}
+
+#[test]
+fn expiry_of_long_keys_leaves_room_for_merges() {
+    run_drill(4, 1, |drill| {
+        let keys = [100, 3_000].map(|length| key("default", "k".repeat(length)));
+        let nodes = drill.nodes_for(&keys[0]);
+        for key in &keys {
+            drill.set(nodes[0], key, "payload", Expiry::At(drill.in_seconds(20)));
+        }
+        // This prevents collection rounds, which would drop the rows.
+        drill.kill(&[nodes[2]]);
+        for (level, expected) in
+            [(DiskLevel::Critical, [false, true]), (DiskLevel::Reserve, [false; 2])]
+        {
+            fill_disks(drill, level);
+            drill.wait(180);
+            let has_value = |key: &ObjectKey| {
+                durable_object(&drill.world.nodes[nodes[0]].disk, key)
+                    .is_some_and(|state| state.has_values())
+            };
+            assert_eq!(keys.each_ref().map(has_value), expected, "{level:?}");
+        }
     });
 }

@@ -4,11 +4,12 @@
 use std::time::Duration;
 
 use stator_core::membership::admin::AdminRequest;
+use stator_core::object::WriteId;
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::request::StrongOutcome;
 use stator_core::replica::may_have_collected;
 use stator_core::ring::{StagedChange, Weight};
-use stator_db::{Expiry, Mutation, MutationOutcome, Preconditions};
+use stator_db::{Expiry, Idempotency, Mutation, MutationOutcome, Preconditions};
 
 use super::{Drill, key, run_drill};
 use crate::world::World;
@@ -215,5 +216,27 @@ fn two_quick_ring_changes_allow_no_stale_strict_read() {
             .call(new_owner, async |db| db.delete(key("strict", "cart"), None).await)
             .expect("deleted");
         assert_ne!(drill.get(lagging, &cart).as_deref(), Ok("old"));
+    });
+}
+
+#[test]
+fn write_from_before_drop_overwrites_no_later_one() {
+    run_drill(3, 1, |drill| {
+        let lock = key("strong.locks", "lock");
+        drill.set(0, &lock, "old", Expiry::Never);
+        let idempotency =
+            Some(Idempotency { key: 1, id: WriteId(1 << 64), sent_at: drill.in_seconds(0) });
+        let delete = |drill: &mut Drill| {
+            let (lock, preconditions) =
+                (lock.clone(), Preconditions { idempotency, ..Preconditions::default() });
+            drill.call(1, async |db| db.write(lock, Mutation::Delete, preconditions).await.is_ok())
+        };
+        assert!(delete(drill));
+        drill.wait(5);
+        drill.world.send_admin_request(0, AdminRequest::DropBucket(lock.bucket().clone()));
+        drill.wait(30);
+        drill.set(0, &lock, "new", Expiry::Never);
+        assert!(!delete(drill));
+        assert_eq!(drill.get(2, &lock).as_deref(), Ok("new"));
     });
 }

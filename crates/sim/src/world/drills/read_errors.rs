@@ -7,7 +7,7 @@ use stator_db::{Expiry, Mutation};
 
 use super::cold_reads::COLD;
 use super::last_copy::{is_readable, wipe};
-use super::{Drill, key, run_drill, run_drill_with};
+use super::{Drill, add, key, run_drill, run_drill_with};
 use crate::release::Release;
 
 #[test]
@@ -129,5 +129,32 @@ fn row_that_becomes_readable_again_returns_to_its_tree() {
         drill.start(&[0]);
         drill.wait(30);
         assert!(healed != intact && healed == roots(drill), "it must equal a rebuilt tree");
+    });
+}
+
+#[test]
+fn passing_error_ends_quarantine_unless_the_row_was_overwritten() {
+    run_drill_with(COLD, Release::Current, 1, 1, |drill| {
+        let key = key("default", "counter");
+        drill.update(0, &key, add(5), Expiry::Never);
+        drill.wait(1);
+        assert!(drill.world.nodes[0].disk.corrupt_key(key.store_key().as_bytes()));
+        assert!(drill.get(0, &key).is_err());
+        drill.wait(40);
+        assert!(drill.get(0, &key).is_err());
+        drill.world.nodes[0].disk.clear_damage();
+        drill.wait(70);
+        assert_eq!(drill.get(0, &key).as_deref(), Ok("5"));
+    });
+    run_drill_with(COLD, Release::Current, 3, 1, |drill| {
+        let key = key("default", "key");
+        drill.set(0, &key, "first", Expiry::Never);
+        drill.wait(1);
+        for node in &mut drill.world.nodes[..3] {
+            assert!(node.disk.corrupt_key(key.store_key().as_bytes()));
+        }
+        drill.set(0, &key, "sibling", Expiry::Never);
+        drill.wait(120);
+        assert!(drill.get(0, &key).is_err(), "the first value is missing");
     });
 }

@@ -178,13 +178,49 @@ fn losing_only_copies_requires_give_up() {
 #[test]
 fn expelled_node_stops_coordinating() {
     let mut world = World::cluster(1, 3);
-    world.step(id(3), MembershipInput::Expelled);
+    world.step(id(3), MembershipInput::Expelled { by: Some(id(1)) });
     let view = world.nodes[&id(3)].view.clone().expect("a published view");
     assert!(view.ring_as_member().is_some() && view.ring_as_coordinator().is_none());
     assert!(world.nodes[&id(3)].observations.contains(&MembershipObservation::Removed));
     world.split(&[1, 2], &[3]);
     world.run(Duration::from_mins(1));
     assert_eq!(world.call(id(3), AdminRequest::Recover), Err(AdminError::NotMember));
+    world.kill(id(3));
+    world.restart(id(3));
+    world.run(Duration::from_mins(1));
+    assert!(!coordinates(&world, 3), "it remembers its removal");
+}
+
+#[test]
+fn expelled_node_administers_nothing_until_a_newer_ring_has_it() {
+    let mut world = World::cluster(1, 3);
+    world.step(id(3), MembershipInput::Expelled { by: Some(id(2)) });
+    for request in [AdminRequest::ResetAccess, AdminRequest::Buckets] {
+        assert_eq!(world.call(id(3), request), Err(AdminError::NotMember));
+    }
+    world.start(id(4), &Flags { seeds: vec!["n1".to_owned()], ..Flags::default() });
+    world.run(Duration::from_secs(10));
+    assert!(world.commit(id(1), 3).is_ok());
+    world.run(Duration::from_secs(10));
+    assert!(coordinates(&world, 3));
+}
+
+#[test]
+fn member_overrules_expulsion_by_seed() {
+    let mut world = World::cluster(1, 3);
+    world.run(Duration::from_secs(5));
+    world.step(id(3), MembershipInput::Expelled { by: None });
+    assert!(coordinates(&world, 3));
+    world.kill(id(3));
+    world.restart(id(3));
+    world.step(id(3), MembershipInput::Expelled { by: None });
+    assert!(!coordinates(&world, 3), "no member has been heard yet");
+    world.run(Duration::from_secs(10));
+    assert!(coordinates(&world, 3));
+}
+
+fn coordinates(world: &World, node: u64) -> bool {
+    world.nodes[&id(node)].view.as_ref().is_some_and(|view| view.ring_as_coordinator().is_some())
 }
 
 fn all_are_up(world: &World) -> bool {

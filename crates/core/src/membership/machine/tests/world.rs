@@ -37,6 +37,7 @@ pub(super) struct Directory {
     pub(super) cluster: Option<ClusterId>,
     pub(super) facts: Facts,
     pub(super) votes: Votes,
+    pub(super) expulsion: Option<RingVersion>,
     pub(super) boot: u64,
 }
 
@@ -77,7 +78,7 @@ enum Event {
     Message { from: NodeId, message: MembershipMessage },
     Link { peer: NodeId, seed: Option<String> },
     LinkDown { peer: NodeId },
-    Expelled,
+    Expelled(Option<NodeId>),
     Synced { boot: u64, id: SaveId },
     ShardMoved { boot: u64, shard: u8 },
 }
@@ -221,6 +222,7 @@ impl World {
             cluster: entry.directory.cluster,
             facts: entry.directory.facts.clone(),
             votes: entry.directory.votes.clone(),
+            expulsion: entry.directory.expulsion,
         };
         let mut machine = Membership::new(config, restored, random);
         let mut out = Vec::new();
@@ -329,7 +331,7 @@ impl World {
                 self.step(node, input);
             }
             Event::LinkDown { peer } => self.step(node, MembershipInput::LinkDown(peer)),
-            Event::Expelled => self.step(node, MembershipInput::Expelled),
+            Event::Expelled(by) => self.step(node, MembershipInput::Expelled { by }),
             Event::Synced { boot: event_boot, id } if event_boot == boot => {
                 let node_state = self.node(node);
                 let synced: Vec<_> =
@@ -424,6 +426,7 @@ impl Node {
                 self.directory.facts = *facts;
             }
             Save::Votes(votes) => self.directory.votes = votes,
+            Save::Expulsion(version) => self.directory.expulsion = Some(version),
         }
     }
 }

@@ -69,7 +69,7 @@ impl World {
 
     fn connect(&mut self, from: NodeId, to: NodeId, seed: Option<String>) -> bool {
         if self.refuses(to, from) {
-            self.schedule(from, Event::Expelled, 1);
+            self.schedule(from, Event::Expelled(seed.is_none().then_some(to)), 1);
             return false;
         }
         self.node(from).links.insert(to);
