@@ -242,7 +242,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "tombstones at {{ $labels.instance }} are older than a day"
-          reason: "They are dropped once all owners have them and no hints are left: a node is down, or hints are not delivered."
+          reason: "They are dropped once all owners have them and no hints are left: a node is down, or hints are not delivered. Those of strong keys with a fence stay for good."
           action: "Restart or replace the nodes that are down."
 
   - name: stator-moving

@@ -64,7 +64,7 @@ pub(crate) enum BackupCommand {
     /// Delete old backups, and the files that no remaining backup needs
     ///
     /// Safe to run concurrently with backups and other prunes. Unreferenced files are deleted once they are a
-    /// day old.
+    /// day old. The last backup without gaps is always kept.
     Prune {
         /// The folder, or s3://BUCKET/FOLDER
         target: String,

@@ -211,6 +211,14 @@ async fn recover(give_up: &[String], connection: Connection) -> CommandResult {
              present data"
         };
         output::line(&format!("ring version {version} is in use, {detail}"))?;
+        // A member that has only just failed still counts as reachable.
+        if let Ok(cluster) = client.cluster().await {
+            let members = cluster.members.iter().filter(|member| member.share > 0.0);
+            output::line(&format!(
+                "it keeps {}: if any of them is lost too, remove it, or recover again if it was needed for a majority",
+                name_list(members.map(|member| member.name.as_str()).collect::<Vec<_>>())
+            ))?;
+        }
     } else {
         output::line(
             "the change in progress no longer waits for the members that can't be reached: run \

@@ -6,7 +6,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group};
 use stator_client::human::clamp_duration;
 use stator_client::{ClientError, Lock, Outcome, StrongBucket};
 use tokio::process::{Child, Command};
@@ -115,9 +115,9 @@ fn acquire_error(error: ClientError, display_name: &str, ttl: Duration) -> Failu
 /// The running child process.
 struct ChildProcess {
     child: Child,
-    /// Whether the child has its own process group, in which case signals go to the whole group. On a
+    /// The child's own process group, which gets the signals. On a
     /// terminal, the child must stay in our group to read input, so it receives SIGINT directly.
-    has_group: bool,
+    group: Option<Pid>,
 }
 
 impl ChildProcess {
@@ -135,7 +135,7 @@ impl ChildProcess {
             let failure = failure.with_exit(Exit::Child(if is_missing { 127 } else { 126 }));
             failure.with_advice("for a line of shell, write -- sh -c '…'")
         })?;
-        Ok(Self { child, has_group })
+        Ok(Self { group: pid_of(&child).filter(|_| has_group), child })
     }
 
     /// Waits for the command to exit. Also returns whether it was stopped because the lock was lost.
@@ -147,30 +147,37 @@ impl ChildProcess {
                 status = self.child.wait() => return (to_result(status), false),
                 () = lock.lost() => break,
                 name = signals.next() => {
-                    if self.has_group || name != "SIGINT" {
+                    if self.group.is_some() || name != "SIGINT" {
                         self.signal(Signal::TERM);
                     }
                 }
             }
         }
         self.signal(Signal::TERM);
-        if timeout(GRACE_PERIOD, self.child.wait()).await.is_err() {
+        let all_exited = async {
+            let _ = self.child.wait().await;
+            // A shell exits at once, without waiting for its children.
+            while self.group.is_some_and(|group| test_kill_process_group(group).is_ok()) {
+                sleep(RETRY_INTERVAL).await;
+            }
+        };
+        if timeout(GRACE_PERIOD, all_exited).await.is_err() {
             self.signal(Signal::KILL);
         }
         (to_result(self.child.wait().await), true)
     }
 
     fn signal(&self, signal: Signal) {
-        let Some(pid) = self.child.id().and_then(|id| Pid::from_raw(id.cast_signed())) else {
-            return;
-        };
         // The process may already have exited.
-        let _ = if self.has_group {
-            kill_process_group(pid, signal)
-        } else {
-            kill_process(pid, signal)
+        let _ = match self.group {
+            Some(group) => kill_process_group(group, signal),
+            None => pid_of(&self.child).map_or(Ok(()), |pid| kill_process(pid, signal)),
         };
     }
+}
+
+fn pid_of(child: &Child) -> Option<Pid> {
+    Pid::from_raw(child.id()?.cast_signed())
 }
 
 /// The command's exit code, or 128 plus the number of the signal that killed it, as in shells.

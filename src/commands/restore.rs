@@ -11,7 +11,7 @@ use stator_backup::restore::{
     Action, BackupKeys, Restore, Selector, Totals, check_buckets, check_listable, delete_newer,
     describe_buckets, first_gap, prepare, restore_objects, strong_replacements,
 };
-use stator_backup::{Backup, Target};
+use stator_backup::{Backup, DropWatch, Target};
 use stator_client::human::counted;
 use stator_client::{Client, ObjectName};
 
@@ -45,6 +45,7 @@ pub(super) async fn run(mut args: RestoreArgs) -> CommandResult {
         deletes: args.delete,
         jobs: args.jobs.get(),
         bucket_renames,
+        drops: DropWatch::default(),
         dry_run: args.dry_run.then_some(if args.connection.json {
             print_json
         } else {
@@ -80,9 +81,12 @@ pub(super) async fn run(mut args: RestoreArgs) -> CommandResult {
             return Err(Failure::new(format!("{signal}: the restore is not complete")).with_advice(RETRY_ADVICE));
         }
     }
+    // The restored users may lock this client out, so the check comes first.
+    let drop_check = restore.drops.check(&client).await;
     if let Some(users) = &users {
         users.finish(&client).await?;
     }
+    drop_check?;
     totals.seconds = started.elapsed().as_secs_f64();
     let result = report(&totals, &failures, &time.to_string(), &args);
     if users.is_some() {

@@ -1,11 +1,11 @@
 //! Round trips through JSON Lines export and import.
 
-use std::io::Read;
+use std::io::{Read, Write};
 use std::process::Stdio;
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, Node, Request, assert_success, json, stderr, stdout};
+use crate::harness::{Cluster, Node, Request, assert_success, json, stderr, stdout, wait_until};
 
 /// Exports a bucket as sorted lines, omitting the fields that differ between copies.
 fn export_lines(node: &Node, bucket: &str) -> Vec<Value> {
@@ -194,6 +194,26 @@ fn export_fails_if_its_bucket_is_dropped() {
     let output = export.wait_with_output().expect("it ends");
     assert!(
         !output.status.success() && stderr(&output).contains("photos was dropped"),
+        "{}",
+        stderr(&output)
+    );
+}
+
+#[test]
+fn import_fails_if_its_bucket_is_dropped() {
+    let (_dir, node) = Node::standalone(&[]);
+    let mut command = node.cli_command(&["import", "goods", "-"]);
+    command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+    let mut import = command.spawn().expect("the binary was built");
+    let line = format!("{{\"key\":\"a\",\"value\":\"{}\"}}\n", "v".repeat(1_000));
+    wait_until("an object is imported", || {
+        import.stdin.as_mut()?.write_all(line.repeat(16).as_bytes()).expect("the import reads");
+        (node.send(&Request::get("/v1/kv/goods/a")).status == 200).then_some(())
+    });
+    assert_success(&node.cli(&["bucket", "drop", "goods", "--yes"]));
+    let output = import.wait_with_output().expect("it ends with its input");
+    assert!(
+        !output.status.success() && stderr(&output).contains("goods was dropped"),
         "{}",
         stderr(&output)
     );

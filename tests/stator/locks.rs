@@ -306,3 +306,16 @@ async fn client_lock_is_held_until_dropped() {
     );
     next.release().await.expect("answered");
 }
+
+#[test]
+fn lost_lock_stops_children_of_shell() {
+    let (_dir, mut node) = Node::standalone(&[]);
+    let holder = spawn_holder(
+        &node,
+        &["--ttl", "3s"],
+        "(trap '' TERM; sleep 120; echo survived >&2) && true",
+    );
+    node.kill();
+    let output = holder.wait_with_output().expect("it ends");
+    assert!(!stderr(&output).contains("survived"));
+}

@@ -125,3 +125,11 @@ fn explicit_port_in_use_is_reported() {
     assert!(errors.contains(&format!("can't listen on {}", node.resp)), "{errors}");
     assert!(errors.contains("--resp"), "{errors}");
 }
+
+#[test]
+fn dbsize_counts_few_keys_in_many_partitions() {
+    let (_dir, node) = Node::standalone(&["--partitions", "2048"]);
+    let mut redis = Redis::connect(&node.resp);
+    redis.command("MSET a 1 b 2 c 3");
+    assert_eq!(redis.command("DBSIZE"), ":3");
+}

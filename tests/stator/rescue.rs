@@ -99,3 +99,33 @@ fn rescue_from_another_cluster_changes_no_counter_or_strong_key() {
     assert_eq!(Redis::connect(&new.resp).command("MGET restored missing"), "[10, 7]");
     assert_eq!(new.send(&Request::get("/v1/kv/strong.locks/lock")).body, new.http.as_bytes());
 }
+
+#[test]
+fn rescue_keeps_fences_and_follows_converted_databases() {
+    let [(_old_dir, mut old), (_new_dir, new)] = [(); 2].map(|()| Node::standalone(&[]));
+    let put = |node: &Node, key: &str, fence| {
+        let request = Request::put(format!("/v1/kv/strong.files/{key}"), "v");
+        node.send(&request.header("stator-fence", fence)).status
+    };
+    let keys = ["kept", "deleted"];
+    assert_eq!(keys.map(|key| put(&old, key, "7")), [204; 2]);
+    assert_success(&old.cli(&["delete", "strong.files", "deleted"]));
+    Redis::connect(&old.resp).command("SET plain v");
+    assert_eq!(
+        old.send(&Request::new("POST", "/v1/kv/maps/m").body(r#"{"fields":{"n":{"add":5}}}"#))
+            .status
+            / 100,
+        2
+    );
+    old.stop();
+    assert_success(&new.cli(&["bucket", "make-strong", "redis.0"]));
+    let data = old.data.to_str().expect("a plain path");
+    assert_success(&new.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]));
+    assert_eq!(keys.map(|key| put(&new, key, "6")), [412; 2]);
+    assert_eq!(Redis::connect(&new.resp).command("GET plain"), "v");
+    assert_eq!(new.send(&Request::get("/v1/kv/maps/m")).json()["n"], 5);
+    assert_eq!(put(&new, "kept", "7"), 204);
+    let version = new.send(&Request::get("/v1/kv/strong.files/kept?tokens=true")).json()["version"]
+        .to_string();
+    assert!(version.trim_matches('"').parse::<u64>().is_ok_and(|version| version > 7), "{version}");
+}

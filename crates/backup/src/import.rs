@@ -86,8 +86,9 @@ pub async fn run(
         _ => Buckets::One,
     };
     let cluster = Arc::new(Store::new(client, buckets));
+    let shared = Arc::clone(&cluster);
     let store = move |Object { bucket, key, values }| {
-        let cluster = Arc::clone(&cluster);
+        let cluster = Arc::clone(&shared);
         async move { cluster.store(&bucket, &key, values).await }
     };
     let read = async move |intake: Intake| match stream {
@@ -102,7 +103,10 @@ pub async fn run(
         }
         Stream::Redis(source) => redis::read(source, intake).await,
     };
-    intake::run(store, jobs, progress, read).await
+    match intake::run(store, jobs, progress, read).await {
+        (totals, Ok(())) => (totals, cluster.check_drops().await),
+        stopped => stopped,
+    }
 }
 
 fn read_text(mut text: Text, layout: Layout, intake: &BlockingIntake) -> Result<(), Failure> {

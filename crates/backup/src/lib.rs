@@ -31,6 +31,7 @@ mod background;
 mod cluster;
 mod collection;
 mod compare;
+mod drops;
 pub mod export;
 mod files;
 mod format;
@@ -55,6 +56,7 @@ mod target;
 mod verify;
 mod versions;
 
+pub use drops::DropWatch;
 pub use files::retry;
 pub use format::{Backup, Contents, Time};
 pub use outage::Outage;

@@ -42,7 +42,8 @@ impl Retention {
     }
 }
 
-/// Deletes all backups except the last `keep_last` and those younger than `keep_within`.
+/// Deletes all backups except the last `keep_last` and those younger than `keep_within`. The last one that read all
+/// partitions stays too.
 pub async fn prune(
     target: &Target,
     keep_last: usize,
@@ -50,7 +51,9 @@ pub async fn prune(
 ) -> Result<PruneStats, Failure> {
     let retention = Retention { keep_last, keep_within, now: Time::now() };
     let backups = target.backups().await?;
-    let has_expired = |time: &Time| retention.has_expired(*time, &backups);
+    let last_whole = last_without_gaps(target, &backups).await?;
+    let has_expired =
+        |time: &Time| Some(*time) != last_whole && retention.has_expired(*time, &backups);
     let retained: Vec<Time> = backups.iter().copied().filter(|time| !has_expired(time)).collect();
     // Read the retained backups before deleting anything.
     let mut needed = referenced_packs(target, &retained).await?;
@@ -72,6 +75,20 @@ pub async fn prune(
         freed_bytes: delete_unless_needed(target, old).await?,
         later_bytes: young.iter().fold(0, |sum, pack| sum.saturating_add(pack.bytes)),
     })
+}
+
+async fn last_without_gaps(target: &Target, backups: &[Time]) -> Result<Option<Time>, Failure> {
+    for &time in backups.iter().rev() {
+        match target.read_backup(time).await {
+            // Each bucket that was dropped on purpose has a gap too.
+            Ok(Some(backup)) if backup.gaps.len() <= backup.missing_buckets.len() => {
+                return Ok(Some(time));
+            }
+            Ok(_) | Err(ReadError::Damaged(_)) => {}
+            Err(ReadError::Unreadable(failure)) => return Err(failure),
+        }
+    }
+    Ok(None)
 }
 
 /// Deletes the packs that no backup has started using in the meantime, and returns the bytes freed.

@@ -25,13 +25,14 @@ use stator_tool::failure::Failure;
 use stator_tool::keys::{format_key, from_percent};
 use tokio::task::JoinSet;
 
+use self::object::Object;
 use self::store::{RestoreError, RestoreOutcome};
 use crate::format::{Backup, PackedObject};
 use crate::progress::Progress;
 use crate::target::{ReadError, Target};
 use crate::verify::PackIndex;
 
-pub use self::buckets::{Differences, prepare, strong_replacements};
+pub use self::buckets::{Differences, prepare, raise_versions, strong_replacements};
 pub use self::newer::{BackupKeys, check_listable, delete_newer};
 pub use self::store::{Action, Restore};
 
@@ -223,11 +224,13 @@ pub async fn restore_objects<P: Progress>(
                 }
             }
         }
-        for (name, _) in heads.extract_if(.., |(name, _)| !select(selectors, name)) {
+        for (name, state) in heads.extract_if(.., |(name, _)| !select(selectors, name)) {
             // After `make-strong 0`, databases 0 and 16 share a bucket. Restoring one must not delete the other's keys.
             let bucket = restore.target_bucket(name.bucket().as_bytes());
             if let Some(backup_keys) =
                 totals.contained.as_mut().filter(|_| bucket.starts_with(b"strong.redis."))
+                && !Object::decode(&state, members.remove(&name).unwrap_or_default())
+                    .is_ok_and(|object| object.values.is_empty())
             {
                 backup_keys.insert(bucket, name.key().as_bytes());
             }

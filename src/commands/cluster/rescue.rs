@@ -3,18 +3,19 @@
 //! The receiving node decides which rows are safe to merge. Those that the cluster may have deleted are skipped
 //! unless the operator passes `--with-doubtful`. For values that it can't merge, [`classify_version`] decides.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use futures_util::{StreamExt, stream};
 use serde::Serialize;
+use stator_backup::restore::raise_versions;
 use stator_client::{
     Client, ClientError, Conditions, Decided, Expiry, Fetched, ObjectName, ReplicaDocument,
     RequestOptions, RescueRequest, RescueResponse, RingClient, RingOptions, StoredValue,
     VersionDocument,
 };
-use stator_core::object::{Cell, ObjectState, Sibling, Value};
+use stator_core::object::{Cell, ConflictRule, ObjectKey, ObjectState, Sibling, Value};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::time::WallTime;
 use stator_core::types::{Head, Seen, member_value};
@@ -59,7 +60,18 @@ struct Rescue {
     /// Whether the data is from another cluster, whose versions and drop counts mean nothing here.
     is_foreign: bool,
     now: WallTime,
-    drop_counts: Mutex<HashMap<Vec<u8>, u64>>,
+    histories: Mutex<HashMap<Vec<u8>, BucketHistory>>,
+    /// The collections of another cluster that this one lacked until now.
+    new_collections: Mutex<HashSet<ObjectKey>>,
+}
+
+#[derive(Clone)]
+struct BucketHistory {
+    /// Objects that predate the last drop must stay deleted.
+    drops: u64,
+    /// The strong bucket that has replaced a Redis database. That counts as its last drop.
+    replaced_by: Option<String>,
+    is_last_write_wins: bool,
 }
 
 /// Copies data that only exists in this data directory back to the cluster.
@@ -100,10 +112,14 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
         with_doubtful,
         is_foreign,
         now,
-        drop_counts: Mutex::default(),
+        histories: Mutex::default(),
+        new_collections: Mutex::default(),
     };
     let mut totals = Totals::default();
-    let mut failures = Vec::new();
+    let (mut failures, mut max_version) = (Vec::new(), None);
+    // After a forced recovery of its own, the node's rounds don't show which collections it has missed.
+    let has_diverged =
+        members.iter().any(|member| member.share > 0.0 && node_data.has_removed(&member.id));
     loop {
         let read_error =
             |error| Failure::new(format!("can't read the rest of the node's store: {error}"));
@@ -112,7 +128,9 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
             break;
         }
         totals.looked_at += batch.len() as u64;
+        max_version = max_version.max(batch.iter().filter_map(highest_token).max());
         let mut results = stream::iter(batch)
+            .map(|object| if has_diverged { OfflineObject { round: 0, ..object } } else { object })
             .map(|object| rescue.rescue_object(object))
             .buffer_unordered(CONCURRENCY);
         while let Some((name, outcome)) = results.next().await {
@@ -136,7 +154,18 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
     }
     totals.unreadable = node_data.unreadable;
     files::report_failures(&failures);
+    if let Some(version) = max_version.filter(|_| is_foreign || has_diverged)
+        && let Some(warning) = raise_versions(&rescue.client, version).await?
+    {
+        anstream::eprintln!("warning: {warning}");
+    }
     report(&totals, connection.json)
+}
+
+/// An upper bound on a strong key's version and fence.
+fn highest_token(object: &OfflineObject) -> Option<u64> {
+    let state = object.state.as_ref().ok().filter(|_| object.key.bucket().is_strong())?;
+    state.siblings().iter().map(|sibling| sibling.dot.counter).chain(object.fence).max()
 }
 
 #[derive(Default)]
@@ -160,17 +189,25 @@ impl Rescue {
         name: ObjectName<'_>,
         object: &OfflineObject,
     ) -> Result<RescueCounts, String> {
-        if self.drop_count(name.bucket).await.map_err(|error| error.to_string())?
-            != object.key.generation().0
-        {
+        let history = self.history(name.bucket).await.map_err(|error| error.to_string())?;
+        let generation = object.key.generation().0;
+        if let Some(strong) = history.replaced_by.filter(|_| history.drops == generation + 1) {
+            return self
+                .put_converted(ObjectName { bucket: strong.as_bytes(), ..name }, object)
+                .await;
+        }
+        if history.drops != generation {
             if self.is_foreign {
                 return Err("its bucket was dropped in one of the two clusters".to_owned());
+            }
+            if history.drops < generation {
+                return Err("the cluster has missed a drop of its bucket: export anything that you still need from it, and drop it".to_owned());
             }
             return Ok(RescueCounts::default());
         }
         let state = object.state.as_ref().map_err(Clone::clone)?;
         if has_typed_value(object, state, self.now) {
-            if self.is_foreign && self.may_count_twice(name, state).await? {
+            if self.is_foreign && self.may_count_twice(name, &object.key, state).await? {
                 return Err(MAY_BE_COUNTED.to_owned());
             }
             return self.count_merge(self.merge(object, state).await);
@@ -180,26 +217,40 @@ impl Rescue {
             .filter_map(|sibling| Some((sibling, sibling.live(self.now)?)))
             .collect();
         if live.is_empty() {
-            return Ok(counts);
+            return self.put_fence(name, object.fence).await;
         }
-        // The expiry of a typed value beside it must not reach the cluster's.
+        let mut is_too_large = false;
+        // The expiry of a typed value beside it must not reach the cluster's. Nor may a conflict rule that drops siblings.
         if !self.is_foreign
+            && (history.is_last_write_wins || state.rule() != ConflictRule::LastWriteWins)
             && !object.key.bucket().is_strong()
             && Head::from_state(state).value.is_none()
         {
             match self.merge(object, state).await {
                 // The nodes are too old, the row is too large, or the user lacks the `cluster` permission.
                 Err(ClientError::Problem(problem))
-                    if matches!(problem.status, 400 | 403 | 404 | 413) => {}
+                    if matches!(problem.status, 400 | 403 | 404 | 413) =>
+                {
+                    is_too_large = problem.status == 413;
+                }
                 response => return self.count_merge(response),
             }
         }
         let replicas = self.owners.copies(name).await?;
-        let is_decided_strong = object.key.bucket().is_strong()
-            && replicas.iter().any(|replica| replica.state.is_some());
+        let has_state = replicas.iter().any(|replica| replica.state.is_some());
+        let is_decided_strong = object.key.bucket().is_strong() && has_state;
         let replicas: Vec<_> = replicas.iter().map(summarize).collect::<Result<_, _>>()?;
         for (sibling, value) in live {
             match classify_version(sibling, state.rule(), CollectRound(object.round), &replicas) {
+                // A restore writes old values with new times.
+                VersionVerdict::Known
+                    if self.is_foreign && !self.has_value(name, value).await? =>
+                {
+                    return Err(
+                        "the cluster has another value, which may be older: check it by hand"
+                            .to_owned(),
+                    );
+                }
                 VersionVerdict::Known => {}
                 // For example, a write that failed on the removed node can be later than the key's last acknowledged one.
                 _ if is_decided_strong => {
@@ -209,38 +260,89 @@ impl Rescue {
                     );
                 }
                 VersionVerdict::Doubtful if !self.with_doubtful => counts.doubtful += 1,
+                // An earlier rescue may have written it under a new version, which a client has since replaced.
+                VersionVerdict::Restore if is_too_large && has_state && !self.with_doubtful => {
+                    counts.doubtful += u64::from(!self.has_value(name, value).await?);
+                }
                 VersionVerdict::Doubtful | VersionVerdict::Restore => {
-                    let was_stored =
-                        self.put(name, value).await.map_err(|error| error.to_string())?;
-                    counts.restored += u64::from(was_stored);
+                    counts.restored += u64::from(self.put(name, value, object.fence).await?);
                 }
             }
         }
         Ok(counts)
     }
 
+    /// Rescues an object of a Redis database that was made strong. That dropped its tombstones, so all are doubtful.
+    async fn put_converted(
+        &self,
+        name: ObjectName<'_>,
+        object: &OfflineObject,
+    ) -> Result<RescueCounts, String> {
+        let state = object.state.as_ref().map_err(Clone::clone)?;
+        let newest = state.siblings().iter().max_by_key(|sibling| sibling.stamp);
+        match (newest.and_then(|sibling| sibling.live(self.now)), has_typed_value(object, state, self.now)) {
+            (None, false) => Ok(RescueCounts::default()),
+            _ if !self.with_doubtful => Ok(RescueCounts { restored: 0, doubtful: 1 }),
+            (Some(value), false) => {
+                let is_stored = !self.has_state(name).await? && self.put(name, value, None).await?;
+                Ok(RescueCounts { restored: is_stored.into(), doubtful: 0 })
+            }
+            (_, true) => Err("its database was made strong: rescue it into a new cluster, and export it from there".to_owned()),
+        }
+    }
+
+    /// Restores the fence of a strong key without a value, so that it still refuses stale writers.
+    async fn put_fence(
+        &self,
+        name: ObjectName<'_>,
+        fence: Option<u64>,
+    ) -> Result<RescueCounts, String> {
+        if fence.is_none() || self.has_state(name).await? {
+            return Ok(RescueCounts::default());
+        }
+        let bucket = self.ring.strong(name.bucket.to_vec());
+        let delete = || bucket.delete_if(name.key, Conditions { version: Some(0), fence });
+        stator_backup::retry(delete).await.map_err(|error| error.to_string())?;
+        Ok(RescueCounts { restored: 1, doubtful: 0 })
+    }
+
+    /// Whether any owner has a value or a tombstone.
+    async fn has_state(&self, name: ObjectName<'_>) -> Result<bool, String> {
+        Ok(self.owners.copies(name).await?.iter().any(|copy| copy.state.is_some()))
+    }
+
     /// Whether a row has increments for a key that this cluster has too. A restore writes a total under new ids.
     async fn may_count_twice(
         &self,
         name: ObjectName<'_>,
+        key: &ObjectKey,
         state: &ObjectState,
     ) -> Result<bool, String> {
+        if state.has_collection_head() && !key.is_member() && !self.has_state(name).await? {
+            self.new_collections.lock().await.insert(key.clone());
+        }
+        if key.is_member() && self.new_collections.lock().await.contains(&key.head()) {
+            return Ok(false);
+        }
         let has_increments =
             state.entries().iter().any(|entry| matches!(entry.cell, Cell::Count(_)));
-        Ok(has_increments
-            && self.owners.copies(name).await?.iter().any(|copy| copy.state.is_some()))
+        Ok(has_increments && self.has_state(name).await?)
     }
 
-    /// Fetches and caches the number of times a bucket has been dropped. Objects that predate the last drop
-    /// must stay deleted.
-    async fn drop_count(&self, bucket: &[u8]) -> Result<u64, ClientError> {
-        let mut cache = self.drop_counts.lock().await;
-        if let Some(drops) = cache.get(bucket) {
-            return Ok(*drops);
+    async fn history(&self, bucket: &[u8]) -> Result<BucketHistory, ClientError> {
+        let mut cache = self.histories.lock().await;
+        if let Some(history) = cache.get(bucket) {
+            return Ok(history.clone());
         }
         let properties = stator_backup::retry(|| self.client.bucket(bucket)).await?;
         let drops = properties.get("drops").and_then(serde_json::Value::as_u64).unwrap_or(0);
-        Ok(*cache.entry(bucket.to_vec()).or_insert(drops))
+        let is_last_write_wins = properties.get("conflicts").is_some_and(|rule| rule == "lww");
+        let replaced_by =
+            properties.get("replaced_by").and_then(|name| Some(name.as_str()?.to_owned()));
+        Ok(cache
+            .entry(bucket.to_vec())
+            .or_insert(BucketHistory { drops, replaced_by, is_last_write_wins })
+            .clone())
     }
 
     async fn merge(
@@ -273,18 +375,26 @@ impl Rescue {
         }
     }
 
-    /// Stores a value as a new sibling, unless an equal value already exists, e.g. from an earlier run.
-    async fn put(&self, name: ObjectName<'_>, value: &Value) -> Result<bool, ClientError> {
-        let options = RequestOptions::default();
-        let exists = match self.client.get(name, &options).await? {
+    async fn has_value(&self, name: ObjectName<'_>, value: &Value) -> Result<bool, String> {
+        let fetched = self.client.get(name, &RequestOptions::default()).await;
+        Ok(match fetched.map_err(|error| error.to_string())? {
             Fetched::Object(object) => object.value == value.bytes,
             Fetched::Siblings(existing) => existing
                 .siblings
                 .iter()
                 .any(|sibling| !sibling.deleted && sibling.value == value.bytes),
             Fetched::NotFound { .. } => false,
-        };
-        if exists {
+        })
+    }
+
+    /// Stores a value as a new sibling, unless an equal value already exists, e.g. from an earlier run.
+    async fn put(
+        &self,
+        name: ObjectName<'_>,
+        value: &Value,
+        fence: Option<u64>,
+    ) -> Result<bool, String> {
+        if self.has_value(name, value).await? {
             return Ok(false);
         }
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -300,7 +410,8 @@ impl Rescue {
         let expiry = value.expiry;
         let result = if name.bucket.starts_with(b"strong.") {
             let bucket = self.ring.strong(name.bucket.to_vec());
-            let create = || bucket.store_if(name.key, value.clone(), Conditions::version(0));
+            let create =
+                || bucket.store_if(name.key, value.clone(), Conditions { version: Some(0), fence });
             stator_backup::retry(create)
                 .await
                 .map(|decided| matches!(decided, Decided::Done { .. }))
@@ -312,7 +423,7 @@ impl Rescue {
         match result {
             // The value expired during the rescue.
             Err(_) if matches!(expiry, Expiry::At(at) if at <= SystemTime::now()) => Ok(false),
-            result => result,
+            result => result.map_err(|error| error.to_string()),
         }
     }
 }

@@ -16,7 +16,7 @@ use tokio::sync::Mutex;
 
 use crate::collection::{PART_BYTES, into_members, is_typed, split_into_parts};
 use crate::compare::is_same;
-use crate::files;
+use crate::{DropWatch, files};
 
 /// The outcome of storing an object.
 pub(super) enum StoreOutcome {
@@ -90,6 +90,7 @@ pub(super) struct Store {
     rules: Mutex<HashMap<Bytes, BucketRules>>,
     /// The buckets that have reached their `max_bytes`.
     full_buckets: Mutex<HashSet<Bytes>>,
+    drops: DropWatch,
 }
 
 impl Store {
@@ -101,7 +102,13 @@ impl Store {
             retries_updates: true,
             rules: Mutex::default(),
             full_buckets: Mutex::default(),
+            drops: DropWatch::default(),
         }
+    }
+
+    /// Fails if stored objects have been dropped with their bucket.
+    pub(super) async fn check_drops(&self) -> Result<(), Failure> {
+        self.drops.check(&self.client).await
     }
 
     pub(super) async fn store(
@@ -150,6 +157,7 @@ impl Store {
         if object.values.is_empty() {
             return Ok(Some(StoreOutcome::Expired));
         }
+        self.drops.watch(&self.client, bucket).await?;
         let name = ObjectName { bucket, key };
         let existing = files::retry(|| self.client.get_stored(name)).await?;
         if object.equals(&existing.values) {

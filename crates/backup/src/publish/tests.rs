@@ -187,3 +187,19 @@ async fn backups_in_same_second_are_both_listed() {
         assert_eq!(backups, [[1, 1], [2, 2]], "after {steps} steps");
     }
 }
+
+#[tokio::test]
+async fn prune_keeps_last_backup_without_gaps() {
+    let store = MemoryStore::new(ConditionalWrites::Honoured);
+    let target = Target::in_memory(store.clone());
+    back_up(store.clone(), 10, [1, 1]).await;
+    back_up(store.clone(), 20, [1, 2]).await;
+    let whole = target.find(Time::new(20)).await.expect("it is intact").expect("it is listed");
+    for seconds in [30, 40] {
+        let mut backup = whole.clone().with_time(Time::new(seconds));
+        backup.gaps.push("n3 could not be read".to_owned());
+        assert_eq!(publish(&target, &backup).await.expect("the store works"), Ok(()));
+    }
+    prune_to_one(store).await;
+    assert_eq!(target.backups().await.expect("the store works"), [20, 40].map(Time::new));
+}

@@ -145,7 +145,8 @@ pub async fn prepare(
     }
     restore_databases(restore, backup, selectors, &mut differences).await?;
     if has_strong && restore.dry_run.is_none() {
-        raise_versions(&restore.client, backup, &mut differences).await?;
+        let max_version = backup.contents().unwrap_or_default().max_version();
+        differences.warnings.extend(raise_versions(&restore.client, max_version).await?);
     }
     Ok(differences)
 }
@@ -263,18 +264,12 @@ async fn restore_databases(
     Ok(())
 }
 
-async fn raise_versions(
-    client: &Client,
-    backup: &Backup,
-    differences: &mut Differences,
-) -> Result<(), Failure> {
+/// Makes new versions of strong keys begin well above `max_version`. Returns a warning if that is too high.
+pub async fn raise_versions(client: &Client, max_version: u64) -> Result<Option<String>, Failure> {
     let survey = query_status(client, Detail::Sums).await?;
-    let max_version = backup.contents().unwrap_or_default().max_version();
     let (wanted, limit) =
         (max_version.saturating_add(VERSION_MARGIN), CollectRound::MAX_REQUESTED.0);
-    if wanted > limit {
-        differences.warnings.push(format!("the backup has versions or fences up to {max_version}, but new versions begin at {limit}: reset the fencing tokens that other systems remember"));
-    }
+    let warning = (wanted > limit).then(|| format!("the backup has versions or fences up to {max_version}, but new versions begin at {limit}: reset the fencing tokens that other systems remember"));
     for node in
         survey.nodes.iter().filter(|node| !node.member.is_joining() && !node.member.is_removed())
     {
@@ -290,5 +285,5 @@ async fn raise_versions(
         let result = versions::raise(client, &node.member, wanted.min(limit)).await;
         result.map_err(|error| prepare_error(error.to_string()))?;
     }
-    Ok(())
+    Ok(warning)
 }

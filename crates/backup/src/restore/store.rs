@@ -18,8 +18,8 @@ use stator_core::object::{ObjectKey, StrongState};
 use super::object::{Object, stored_value};
 use crate::collection::is_typed;
 use crate::compare::is_same;
-use crate::files;
 use crate::format::PackedObject;
+use crate::{DropWatch, files};
 
 /// The default provisional expiry, in seconds since 1970: 9876-05-04T03:02:01Z.
 const FAR_FUTURE_SECS: u64 = 249_499_969_321;
@@ -94,6 +94,7 @@ pub struct Restore {
     pub bucket_renames: BTreeMap<Bytes, Bytes>,
     /// Set for a dry run: receives each planned action, and nothing is written.
     pub dry_run: Option<fn(Action, ObjectName<'_>)>,
+    pub drops: DropWatch,
 }
 
 /// What a restore does to a key.
@@ -128,6 +129,7 @@ impl Restore {
         stored: PackedObject,
         members: Vec<(ObjectKey, Bytes)>,
     ) -> Result<RestoreOutcome, RestoreError> {
+        self.drops.watch(&self.client, &stored.bucket).await?;
         for delay in BUCKET_RETRY_DELAYS {
             match self.try_store(&stored, members.clone()).await {
                 Err(RestoreError::Fatal(error)) if may_be_bucket_limit(&error) => {

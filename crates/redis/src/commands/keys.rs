@@ -83,11 +83,21 @@ async fn key_type(call: Call<'_>) -> CommandResult {
 
 /// `RENAME key newkey`. The new key is written first, so that a failure loses nothing.
 async fn rename(call: Call<'_>) -> CommandResult {
+    let mut is_copied = false;
+    match copy_and_remove(call, &mut is_copied).await {
+        Err(failure) if is_copied => {
+            Err(Failure::Indeterminate(format!("both keys may exist: {failure}")))
+        }
+        result => result,
+    }
+}
+
+async fn copy_and_remove(call: Call<'_>, is_copied: &mut bool) -> CommandResult {
     let to = call.client.key(call.arg(2))?;
     loop {
         let source = call.find(call.arg(1)).await?;
         if source.value.is_none() {
-            return Err(Failure::err("no such key"));
+            return if *is_copied { Ok(Reply::OK) } else { Err(Failure::err("no such key")) };
         }
         let from = call.key()?;
         if from == to {
@@ -96,12 +106,11 @@ async fn rename(call: Call<'_>) -> CommandResult {
         // Retry if the copy finds no value, because another client replaced or deleted the members
         // concurrently.
         if call.db.copy(&from, &source, to.clone()).await? {
+            *is_copied = true;
             match call.db.remove_observed(from, source).await {
                 Ok(()) => return Ok(Reply::OK),
                 Err(error) if error.is_stale_read() => {}
-                Err(error) => {
-                    return Err(Failure::Indeterminate(format!("both keys may exist: {error}")));
-                }
+                Err(error) => return Err(error.into()),
             }
         }
     }

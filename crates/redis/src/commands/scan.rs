@@ -280,22 +280,31 @@ async fn dbsize(call: Call<'_>) -> CommandResult {
     let view = call.db.node().view();
     let ring = view.ring.as_ref().ok_or_else(Failure::not_member)?;
     let partitions = ring.partitions.get();
-    let sample_count = partitions.min(SAMPLED_PARTITIONS);
+    let mut estimate = sample_keys(call, ring, partitions.min(SAMPLED_PARTITIONS)).await?;
+    // A sample can miss all keys of a small database.
+    if partitions > SAMPLED_PARTITIONS && estimate < f64::from(partitions) {
+        estimate = sample_keys(call, ring, partitions).await?;
+    }
+    Ok(Reply::Integer(estimate.round() as i64))
+}
+
+async fn sample_keys(call: Call<'_>, ring: &Ring, sample_count: u32) -> Result<f64, Failure> {
+    let partitions = ring.partitions.get();
     let count = |sample| {
         let number = u64::from(sample) * u64::from(partitions) / u64::from(sample_count);
         estimate_keys(
             call,
             ring,
             Partition::new(number as u32),
-            (SAMPLED_KEYS / sample_count).min(PAGE_SIZE),
+            (SAMPLED_KEYS / sample_count.min(SAMPLED_PARTITIONS)).min(PAGE_SIZE),
         )
     };
-    let concurrency = (sample_count / SAMPLE_ROUNDS).max(SAMPLE_ROUNDS) as usize;
+    let concurrency =
+        (sample_count.min(SAMPLED_PARTITIONS) / SAMPLE_ROUNDS).max(SAMPLE_ROUNDS) as usize;
     let counts: Vec<f64> =
         stream::iter(0..sample_count).map(count).buffered(concurrency).try_collect().await?;
     let sample_total: f64 = counts.iter().sum();
-    let estimate = sample_total * f64::from(partitions) / f64::from(sample_count);
-    Ok(Reply::Integer(estimate.round() as i64))
+    Ok(sample_total * f64::from(partitions) / f64::from(sample_count))
 }
 
 /// Estimates the number of keys in a partition from its first `limit` keys.
