@@ -41,7 +41,7 @@ use crate::owner;
 const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum depth to which a range with unreadable keys is bisected to find its readable parts.
 const MAX_BISECT_DEPTH: u32 = 12;
-/// The same for a partition that is refilled. Lower, since each read of a bad sector can take seconds.
+/// Partitions that other owners refill are bisected less deeply, since each read of a bad sector can take seconds.
 const MAX_REFILL_BISECT_DEPTH: u32 = 6;
 
 /// Whether an operator has accepted losing data that no other replica has, without knowing which keys are
