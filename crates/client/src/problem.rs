@@ -124,7 +124,11 @@ impl Problem {
 
 /// Infers the outcome from the status. The API guarantees that nothing was written after a 4xx, 501 or 503.
 /// But a proxy may also respond with 503 after it has forwarded the request.
-fn outcome_for_status(status: StatusCode, headers: &HeaderMap, effect: Effect) -> Outcome {
+pub(crate) fn outcome_for_status(
+    status: StatusCode,
+    headers: &HeaderMap,
+    effect: Effect,
+) -> Outcome {
     // A node that rejects a connection sends no id.
     let is_from_node = headers.contains_key("stator-request-id") || retry_after(headers).is_some();
     let is_refused = status.is_client_error()

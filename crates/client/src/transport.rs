@@ -31,7 +31,7 @@ use crate::error::ClientError;
 use crate::human::clamp_duration;
 use crate::outcome::{Effect, Outcome};
 use crate::path::Query;
-use crate::problem::Problem;
+use crate::problem::{Problem, outcome_for_status};
 use crate::timer::{self, Timer};
 use crate::tls::{self, Tls};
 
@@ -329,7 +329,11 @@ impl Client {
                 Err(error) => return Err(self.classify_error(&error, effect)),
                 Ok(response) => {
                     self.clock.record(response.headers());
-                    return Ok(response);
+                    // A pause of the whole machine makes the node give up too, through no fault of the cluster.
+                    if !(timer.was_paused && may_repeat(&response, effect)) {
+                        return Ok(response);
+                    }
+                    timer = Timer::new(timeout);
                 }
             }
         }
@@ -527,6 +531,12 @@ fn error_chain(error: &dyn Error) -> String {
         next = cause.source();
     }
     text
+}
+
+/// Whether a response reports a temporary failure, after which the request can safely be repeated.
+fn may_repeat(response: &Response<Incoming>, effect: Effect) -> bool {
+    matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT)
+        && outcome_for_status(response.status(), response.headers(), effect) == Outcome::Refused
 }
 
 #[cfg(test)]

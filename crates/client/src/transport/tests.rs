@@ -228,3 +228,29 @@ fn node_is_avoided_after_cancellation_but_not_rate_limit() {
     drop(route.attempts(SERVER_TIMEOUT));
     assert_eq!(route.next_node().endpoint(), nodes[1].endpoint());
 }
+
+#[tokio::test]
+async fn only_refused_write_is_repeated_after_pause() {
+    for (failure, is_repeated) in [
+        ("503 Expired\r\nStator-Request-Id: 1", true),
+        ("503 From a proxy", false),
+        ("504 Indeterminate\r\nStator-Request-Id: 1", false),
+    ] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has free ports");
+        let client = client(listener.local_addr().expect("it is bound"));
+        tokio::spawn(async move {
+            for status in [failure, "204 No Content"] {
+                let (mut socket, _) = listener.accept().await.expect("the client connects");
+                socket.read_buf(&mut Vec::with_capacity(4096)).await.expect("a request");
+                tokio::time::pause();
+                tokio::time::advance(Duration::from_secs(3)).await;
+                tokio::time::resume();
+                let response = format!("HTTP/1.1 {status}\r\nConnection: close\r\n\r\n");
+                socket.write_all(response.as_bytes()).await.expect("the client reads");
+            }
+        });
+        let call = Call::write(Method::PUT, "/v1/kv/b/k".to_owned(), Bytes::new());
+        let response = client.send(call).await.expect("a response");
+        assert_eq!(response.status().is_success(), is_repeated, "{failure}");
+    }
+}
