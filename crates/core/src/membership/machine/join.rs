@@ -159,6 +159,14 @@ impl Membership {
         self.remember_contact(contact);
     }
 
+    /// Asks the members in another joiner's facts for the ring, if this node has none yet.
+    pub(super) fn contact_members(&mut self, facts: &Facts) {
+        let (None, Some(ring)) = (self.facts.ring(), &facts.ring) else { return };
+        for fact in ring.members.keys().filter_map(|member| facts.nodes.get(member)) {
+            self.out.push(MembershipEffect::Introduce(fact.addresses.peer.clone()));
+        }
+    }
+
     pub(super) fn remember_contact(&mut self, contact: NodeId) {
         if let Some(discovery) = &mut self.discovery {
             discovery.contacts.insert(contact);

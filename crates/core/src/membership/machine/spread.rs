@@ -198,11 +198,11 @@ impl Membership {
 
     pub(super) fn on_delta(&mut self, from: NodeId, facts: &Facts, wants: Option<FactsDigest>) {
         let mut facts = facts.clone();
-        if !self.screen_facts(&mut facts)
-            || self.may_omit_decision(from)
-            || self.may_have_stripped_ring(from, &facts)
-        {
+        if !self.screen_facts(&mut facts) || self.may_omit_decision(from) {
             return;
+        }
+        if self.may_have_stripped_ring(from, &facts) {
+            return self.contact_members(&facts);
         }
         self.merge_facts(&facts);
         let Some(wants) = wants else { return };

@@ -128,10 +128,14 @@ impl Membership {
     /// for that node's upgrade, and it relays rings without them.
     pub(super) fn may_have_stripped_ring(&self, from: NodeId, delta: &Facts) -> bool {
         let facts = self.facts.facts();
-        let (Some(ours), Some(theirs)) = (&facts.ring, &delta.ring) else { return false };
-        self.disk.format >= DataFormat::CURRENT
-            && theirs.version > ours.version
-            && [ours, theirs].iter().all(|ring| !ring.members.contains_key(&from))
+        let Some(theirs) = &delta.ring else { return false };
+        let is_at_risk = facts.ring.as_ref().map_or(!theirs.removed.contains(&from), |ours| {
+            self.disk.format >= DataFormat::CURRENT
+                && theirs.version > ours.version
+                && !ours.members.contains_key(&from)
+        });
+        is_at_risk
+            && !theirs.members.contains_key(&from)
             && facts.format_of(from).max(delta.format_of(from)) < DataFormat::CURRENT
     }
 

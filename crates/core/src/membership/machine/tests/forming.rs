@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::world::{
     CLUSTER, Flags, PARTITIONS, World, assert_committed, assert_nothing_planned, id, name,
 };
+use crate::feature::DataFormat;
 use crate::identity::{BootNonce, BootNumber, ClusterId};
 use crate::membership::MembershipMessage;
 use crate::membership::admin::{AdminRequest, AdminResponse, MemberState};
@@ -189,4 +190,28 @@ fn init_with_join_joins_cluster_of_seed() {
     world.run(Duration::from_secs(5));
     assert_eq!(world.nodes[&id(3)].directory.cluster, Some(CLUSTER));
     assert_committed(&world.commit(id(1), 3));
+}
+
+#[test]
+fn first_ring_comes_from_a_member() {
+    let mut world = World::with_joiners(1, 2);
+    // An old joiner reports no format, and relays rings without their new fields.
+    let mut facts = world.facts(id(2)).clone();
+    facts.nodes.values_mut().for_each(|fact| fact.format = DataFormat::FIRST);
+    world.kill(id(2));
+    world.start(id(3), &join_flags(&["n2"]));
+    world.run(Duration::from_secs(1));
+    let joiner = Introduction {
+        node: id(2),
+        cluster: Some(CLUSTER),
+        boot: BootNumber(1),
+        nonce: BootNonce(1),
+    };
+    world.step(id(3), MembershipInput::Introduced(joiner));
+    world.run(Duration::from_secs(1));
+    let message = MembershipMessage::Delta { facts: facts.into(), wants: None };
+    world.step(id(3), MembershipInput::Peer { from: id(2), message });
+    assert!(world.facts(id(3)).ring.is_none());
+    world.run(Duration::from_secs(10));
+    assert_eq!(world.version(id(3)), 1);
 }
