@@ -63,6 +63,7 @@ struct DamageReport {
     partial: Vec<KeyRange>,
     /// Like `partial`, for partitions that are refilled.
     refilled: Vec<KeyRange>,
+    /// The ranges of hints whose keys are all readable.
     hints: Vec<KeyRange>,
     has_lost_hints: bool,
     records: MetaRecords,
@@ -226,7 +227,8 @@ fn scan_partitions(
         if treatment != SalvageAction::Keep {
             report.damaged.push((partition, treatment));
         }
-        let has_hints = |range: &KeyRange| is_readable(store, Keyspace::Hints, range);
+        let has_hints =
+            |range: &KeyRange| Ok(find_damage(store, Keyspace::Hints, range)? < Damage::Keys);
         report.has_lost_hints |=
             !find_usable(first, last, MAX_BISECT_DEPTH, &has_hints, &mut report.hints)?;
     }
@@ -290,7 +292,13 @@ fn copy_ranges(
     copy.drop_range(Keyspace::Meta, &change_log_rows())?;
     copy.drop_range(Keyspace::Meta, &key_index_rows())?;
     for range in &report.hints {
-        copy_range(store, copy, Keyspace::Hints, range)?;
+        let count = copy_readable(store, copy, Keyspace::Hints, range)?.len();
+        if count > 0 {
+            tracing::warn!(
+                count,
+                "damaged hints are lost: their owners get the writes from other replicas"
+            );
+        }
     }
     let total = report.intact.len() + report.partial.len() + report.refilled.len();
     let (mut last_logged, mut done) = (Instant::now(), 0);

@@ -110,9 +110,8 @@ impl LogStore {
         let new_id = RandomState::new().build_hasher().finish();
         let result = Engine::open(Arc::new(disk), sizes, new_id);
         let (engine, recovery) = result.map_err(|error| OpenError::from_engine_io(dir, error))?;
-        // Damaged objects can be healed from other replicas, but hints and the node's own records can't, so
-        // losing one makes the store suspect.
-        let lost_value = recovery.damaged.iter().find(|value| value.keyspace != Keyspace::Objects);
+        // A running node copes with damaged objects and hints, but not with the loss of its own records.
+        let lost_value = recovery.damaged.iter().find(|value| value.keyspace == Keyspace::Meta);
         let loss_reason =
             lost_value.map(|value| record::corrupt(value.keyspace, &value.key).to_string());
         if let Some(reason) =

@@ -347,3 +347,33 @@ fn refill_replaces_quarantine() {
     let records = all_keys(&*fixture.salvage(), Keyspace::Meta);
     assert_eq!(keys.map(|key| records.contains(&quarantine_row(&key))), [false, true]);
 }
+
+#[test]
+fn damaged_hint_spares_others_with_its_token() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let open =
+        |name| open_on_disk(&dir.path().join(name), &DiskSettings::default()).expect("opens");
+    let hint = |index| value("hints", DAMAGED_PARTITION, index);
+    let store = open("store").store;
+    for index in 0..3 {
+        let mut batch = Batch::new();
+        let key = [&token_key(DAMAGED_PARTITION, 0)[..], &[index]].concat();
+        batch.put(Keyspace::Hints, key.into(), hint(index.into()).repeat(100).into());
+        store.write(&[batch]).and_then(|()| store.sync()).expect("written");
+    }
+    drop(store);
+    let damaged = hint(1);
+    for path in walk_files(dir.path()) {
+        let mut content = fs::read(&path).expect("readable");
+        if let Some(offset) = content.windows(damaged.len()).position(|window| window == damaged) {
+            content[offset] ^= 0x10;
+            fs::write(path, content).expect("written");
+        }
+    }
+    let (opened, copy, mut report) = (open("store"), open("copy").store, DamageReport::default());
+    assert_eq!(opened.suspect_reason, None);
+    let ownership = Ownership { me: ME, ring: &ring(), previous: None };
+    scan_partitions(&*opened.store, ownership, Damage::None, &mut report).expect("scanned");
+    copy_ranges(&*opened.store, &*copy, &report).expect("copied");
+    assert_eq!(all_keys(&*copy, Keyspace::Hints).len(), 2);
+}
