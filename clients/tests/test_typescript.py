@@ -393,6 +393,7 @@ def test_the_to_json_of_bigints_changes_no_stored_number(run):
         await texts.put("key", `{"id":${id},"n":1}`);
         await db.bucket(name).update("key", (value) => ({ ...value, n: 2 }));
         assert.equal((await texts.get("key")).value, `{"id":${id},"n":2}`);
+        assert.equal(JSON.stringify((await db.bucket(name).get("key")).value), `{"id":"${id}","n":2}`);
         assert.equal(await db.counter(name, "counter").add(id), id);
     """)
 

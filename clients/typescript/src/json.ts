@@ -17,6 +17,12 @@ export class PreciseNumber extends Number {
   override toString(radix?: number): string {
     return radix === undefined ? this.text : super.toString(radix);
   }
+
+  /** Lets `JSON.stringify` treat an integer like a bigint, if the application has defined how. */
+  toJSON(name?: string): unknown {
+    const integer = (/[.eE]/.test(this.text) ? {} : BigInt(this.text)) as { toJSON?: (name?: string) => unknown };
+    return integer.toJSON ? integer.toJSON(name) : this.valueOf();
+  }
 }
 
 /** The magnitude of a number in JSON, as `digits` times ten to the `exponent`, without needless zeros. */
@@ -113,7 +119,7 @@ function writeObject(object: object, name: string, ancestors: Set<object>): stri
 }
 
 function write(value: unknown, name: string, ancestors: Set<object>): string | undefined {
-  const mayConvert = typeof value === "object" || typeof value === "bigint";
+  const mayConvert = (typeof value === "object" && !(value instanceof PreciseNumber)) || typeof value === "bigint";
   if (mayConvert && typeof (value as { toJSON?: unknown } | null)?.toJSON === "function") {
     if (types.isDate(value) && Number.isNaN(value.getTime())) throw refusal("an invalid Date", name, "use null");
     value = (value as { toJSON(name: string): unknown }).toJSON(name);
