@@ -54,6 +54,8 @@ pub enum Obstacle {
     NotQueried { cause: String },
     /// Two other nodes have lost contact, but still count each other's copies.
     BrokenLink { nodes: [String; 2] },
+    /// The endpoint has missed a ring change, which may have removed it.
+    StaleRing { newer_at: String },
     /// A ring change is in progress.
     Moving {
         /// The number of partitions still to be moved.
@@ -85,6 +87,9 @@ impl fmt::Display for Obstacle {
             }
             Self::BrokenLink { nodes: [first, second] } => {
                 write!(f, "{first} and {second} can't reach each other")
+            }
+            Self::StaleRing { newer_at } => {
+                write!(f, "{newer_at} has a newer ring than the endpoint, so ask {newer_at}")
             }
             Self::Moving { partitions } => {
                 let count = counted(*partitions, "partition");
@@ -217,6 +222,9 @@ fn obstacles(
     {
         obstacles.push(Obstacle::Moving { partitions: change.partitions_left });
     }
+    let newer = node_reports(&survey.nodes)
+        .find(|(_, report)| report.ring_version > survey.cluster.ring_version);
+    obstacles.extend(newer.map(|(name, _)| Obstacle::StaleRing { newer_at: name.to_owned() }));
     let in_region = region.and_then(|region| too_few_copies(survey, target, Some(region), copies));
     obstacles.extend(in_region.or_else(|| too_few_copies(survey, target, None, copies)));
     let target_node = survey.nodes.iter().find(|node| node.member.id == target.id);

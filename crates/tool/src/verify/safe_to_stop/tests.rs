@@ -206,3 +206,13 @@ fn remaining_nodes_must_reach_each_other() {
     assert_eq!(obstacles(1), []);
     assert_eq!(obstacles(2), [Obstacle::BrokenLink { nodes }]);
 }
+
+#[test]
+fn endpoint_with_stale_ring_approves_nothing() {
+    let mut stale = survey([Some(replica(ALL)), Some(replica(ALL)), Some(replica(ALL))]);
+    stale.nodes[2].response.as_mut().expect("it is up").ring_version += 1;
+    assert_eq!(
+        obstacle_messages(&[stale], "n3")[0],
+        "n3 has a newer ring than the endpoint, so ask n3"
+    );
+}
