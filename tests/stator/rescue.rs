@@ -129,3 +129,15 @@ fn rescue_keeps_fences_and_follows_converted_databases() {
         .to_string();
     assert!(version.trim_matches('"').parse::<u64>().is_ok_and(|version| version > 7), "{version}");
 }
+
+#[test]
+fn rescue_fails_if_another_cluster_has_a_later_written_value() {
+    let [(_old_dir, mut old), (_new_dir, new)] = [(); 2].map(|()| Node::standalone(&[]));
+    assert_eq!(Redis::connect(&old.resp).command("SET key newest"), "+OK");
+    old.stop();
+    assert_eq!(Redis::connect(&new.resp).command("SET key restored"), "+OK");
+    let data = old.data.to_str().expect("a plain path");
+    let output = new.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && stderr.contains("has another value"), "{stderr}");
+}

@@ -203,3 +203,21 @@ fn field_whose_json_exceeds_the_value_limit_is_restored() {
     let too_large = format!(r#"{{"set": {{"a": "{}"}}}}"#, "x".repeat(100_001));
     assert_eq!(node.send(&Request::new("POST", "/v1/kv/maps/map").body(too_large)).status, 413);
 }
+
+#[test]
+fn tombstone_in_other_database_does_not_spare_newer_key() {
+    let (dir, node) = Node::standalone(&[]);
+    let mut redis = Redis::connect(&node.resp);
+    for command in ["SET live v", "SET deleted v", "DEL deleted", "SELECT 16", "SET strong v"] {
+        redis.command(command);
+    }
+    let target = back_up(&dir, &node);
+    let (_dir, other) = Node::standalone(&[]);
+    assert_success(&other.cli(&["bucket", "make-strong", "redis.0"]));
+    let mut redis = Redis::connect(&other.resp);
+    for key in ["live", "deleted"] {
+        assert_eq!(redis.command(&format!("SET {key} new")), "+OK");
+    }
+    assert_success(&other.cli(&["restore", &target, "strong.redis.0", "--delete"]));
+    assert_eq!(redis.command("MGET live deleted strong"), "[new, nil, v]");
+}

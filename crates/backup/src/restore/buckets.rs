@@ -21,8 +21,9 @@ use crate::format::Backup;
 use crate::{files, properties, versions};
 
 /// An upper bound on how far a strong key's version can have advanced since the backup. A node that has lost
-/// its store skips ahead by the same amount (safety rule 21).
-const VERSION_MARGIN: u64 = 1 << 40;
+/// its store skips ahead by 2^40 (safety rule 21). The margin is no multiple of that, since a rescue takes such a jump for
+/// proof that no tombstones were collected.
+const VERSION_MARGIN: u64 = (1 << 40) + (1 << 32);
 
 /// How the cluster will differ from the backed-up one.
 #[derive(Default)]

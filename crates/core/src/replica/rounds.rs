@@ -171,7 +171,10 @@ impl Rounds {
         let mut last = None;
         for partition in behind {
             let entry = self.entry(partition);
-            last = Some(self.set(partition, RoundRecord { round: to, ..entry }, commits, out));
+            // The remainder must not fall, or `may_have_collected` would overlook a collection.
+            let excess = (entry.round.0 % MAX_BALLOT_LEAD).saturating_sub(to.0 % MAX_BALLOT_LEAD);
+            let round = CollectRound(to.0 + excess);
+            last = Some(self.set(partition, RoundRecord { round, ..entry }, commits, out));
         }
         last
     }
@@ -313,6 +316,18 @@ pub fn decode_entry(key: &Bytes, mut value: Bytes) -> Option<(Partition, RoundRe
 mod tests {
     use super::*;
     use crate::replica::tests::replica;
+
+    #[test]
+    fn raise_hides_no_collection() {
+        let (partition, removed_at) = (Partition::new(0), CollectRound(3));
+        for to in [MAX_BALLOT_LEAD, MAX_BALLOT_LEAD + removed_at.0].map(CollectRound) {
+            let (mut replica, mut out) = (replica(1), Effects::new());
+            replica.advance_round(partition, CollectRound(4), &mut out);
+            replica.rounds.raise([partition], to, &mut replica.commits, &mut out);
+            let after = replica.rounds.get(partition);
+            assert!(after >= to && may_have_collected(removed_at, after), "{to:?}");
+        }
+    }
 
     #[test]
     fn skip_passes_both_clock_and_issued_versions() {
