@@ -3,6 +3,7 @@
 
 mod editor;
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -453,7 +454,13 @@ pub fn without_expired(
     state
 }
 
-/// The number of client-created entries in a row, and the size of their values. Client ids that are too old
+/// The number of members of a row's nested set or map.
+fn count_slots(state: &ObjectState) -> usize {
+    let values = state.entries().iter().filter(|entry| entry.cell.is_value());
+    values.filter_map(|entry| entry.slot.as_ref()).collect::<BTreeSet<_>>().len()
+}
+
+/// The number of client-created entries in a row, or of its members if that is higher, and the size of their values. Client ids that are too old
 /// to be retried count only towards the size, because collection rounds can't fold them while a node is down.
 /// Ids kept in delete markers also count only towards the size.
 fn size(state: &ObjectState, wall: WallTime) -> (usize, usize) {
@@ -471,5 +478,8 @@ fn size(state: &ObjectState, wall: WallTime) -> (usize, usize) {
     let deleted_ids =
         runs::deleted(state).filter(|(step, _)| step.writer == Writer::Client).count();
     let entries = values.clone().filter(|entry| !is_old_id(entry)).count();
-    (entries, values.map(bytes).sum::<usize>() + deleted_ids * CLIENT_ENTRY_BYTES)
+    (
+        entries.max(count_slots(state)),
+        values.map(bytes).sum::<usize>() + deleted_ids * CLIENT_ENTRY_BYTES,
+    )
 }

@@ -299,6 +299,20 @@ fn row_rejects_overflow_wrong_type_and_excess_entries() {
 }
 
 #[test]
+fn nested_counters_count_towards_limit() {
+    let increment = |names: std::ops::Range<usize>| {
+        Update::Fields(names.map(|name| (name.to_string().into(), Some(add(1)))).collect())
+    };
+    let mut replicas = Replicas::new(1);
+    replicas.update(0, &increment(0..MAX_ENTRIES));
+    assert_eq!(
+        replicas.write(0, Some(&increment(MAX_ENTRIES..MAX_ENTRIES + 1))),
+        Err(TypeError::Full)
+    );
+    replicas.update(0, &increment(0..1));
+}
+
+#[test]
 fn expired_client_ids_do_not_count_towards_limit() {
     let (mut replicas, ids) = (Replicas::new(1), MAX_ENTRIES as u64);
     (0..ids).for_each(|id| replicas.update(0, &tally(id, 1, 1)));
