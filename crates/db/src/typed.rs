@@ -182,6 +182,7 @@ impl<'a> TypedObject<'a> {
             let scope = self.db.budget.scope();
             let db = self.db.with_budget(&scope);
             let object = TypedObject::new(&db, self.key, self.reply.clone());
+            let is_later_page = after.is_some();
             let page = object.page(Container::Sorted, after, PAGE_SIZE).await?;
             count += page.members.len();
             let page_ranks = page
@@ -203,6 +204,9 @@ impl<'a> TypedObject<'a> {
             self.db.budget.reserve(bytes.saturating_sub(reserved_bytes)).await?;
             (reserved_bytes, after) = (reserved_bytes.max(bytes), page.next);
             if after.is_none() {
+                if is_later_page && Box::pin(self.is_deleted_since()).await? {
+                    (count, range_count, ranks) = (0, 0, Vec::new());
+                }
                 let members = positions.take(range.select(ranks, limit));
                 return Ok(Selection { count, range_count: Some(range_count), members });
             }

@@ -120,7 +120,7 @@ impl ReadRepair {
                 let waiter = Waiter::Coordinator(self.id);
                 // Local repairs must also reject states from an earlier round (rule 13, collection).
                 round >= cx.replica.rounds.get(self.partition)
-                    && cx.replica.merge(key, &state, waiter, cx.store, cx.out).is_ok()
+                    && cx.replica.repair(key, &state, waiter, cx.store, cx.out).is_ok()
             } else {
                 !cx.deliveries.is_in_flight(primary, key)
                     && cx.deliver(round, primary, key, &state, DeliveryReason::ReadRepair)

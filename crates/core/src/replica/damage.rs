@@ -3,7 +3,7 @@
 
 use super::changes::WriteCause;
 use super::commits::Waiter;
-use super::merge::{Durability, MergeError};
+use super::merge::{Durability, MergeError, OnDamage};
 use super::quarantine::Damaged;
 use super::read::{LoadError, OldState};
 use super::{NewState, Replica, Unreadable, decode_record};
@@ -205,7 +205,7 @@ impl Replica {
             return Ok(Durability::OnDisk);
         }
         match theirs {
-            Some(state) => drop(self.merge_state(key, state, store, out)?),
+            Some(state) => drop(self.merge_state(key, state, OnDamage::Overwrite, store, out)?),
             None => self.drop_damaged(&store_key, key, store, out)?,
         }
         if self.key_indexes.covers(key)

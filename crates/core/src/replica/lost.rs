@@ -5,12 +5,12 @@
 //! the value.
 
 use super::commits::CommitQueue;
-use super::quarantine::Quarantine;
+use super::quarantine::{Quarantine, readable_state};
 use super::{StoreKey, Unreadable};
 use crate::object::{BucketName, ObjectKey};
 use crate::protocol::effect::Effects;
 use crate::protocol::request::ListRequest;
-use crate::protocol::store::KeyRange;
+use crate::protocol::store::{KeyRange, ReadStore};
 use crate::token::{Partition, Token};
 
 const LOST_VALUE: &str = "its value was lost on disk, and there is no other replica: replace or delete it without a \
@@ -42,16 +42,22 @@ impl Quarantine {
         if is_incomplete { Err(Unreadable(message.to_owned())) } else { Ok(()) }
     }
 
-    /// Discards a collection's lost members after the whole collection has been deleted.
+    /// Discards a collection's lost members after the whole collection has been deleted. Those that are readable again
+    /// stay, since they may be newer than the delete.
     pub(super) fn drop_lost_members(
         &mut self,
         head: &ObjectKey,
+        store: &dyn ReadStore,
         commits: &mut CommitQueue,
         out: &mut Effects,
     ) {
         let lost: Vec<StoreKey> = self.keys_in(&member_range(head.token())).cloned().collect();
         for store_key in lost {
-            self.discard(&store_key, commits, out);
+            if readable_state(&store_key, store).is_some() {
+                self.release(&store_key, commits, out);
+            } else {
+                self.discard(&store_key, commits, out);
+            }
         }
     }
 

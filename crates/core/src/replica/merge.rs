@@ -20,7 +20,32 @@ impl Replica {
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<Durability, MergeError> {
-        let Some(ticket) = self.merge_state(key, theirs, store, out)? else {
+        self.merge_with(key, theirs, OnDamage::Overwrite, waiter, store, out)
+    }
+
+    /// Like [`Self::merge`], for a state that no client waits for. It may be older than an unreadable row, so it is
+    /// refused while the disk's error may still pass.
+    pub fn repair(
+        &mut self,
+        key: &ObjectKey,
+        theirs: &EncodedState,
+        waiter: Waiter,
+        store: &dyn ReadStore,
+        out: &mut Effects,
+    ) -> Result<Durability, MergeError> {
+        self.merge_with(key, theirs, OnDamage::AwaitReread, waiter, store, out)
+    }
+
+    fn merge_with(
+        &mut self,
+        key: &ObjectKey,
+        theirs: &EncodedState,
+        on_damage: OnDamage,
+        waiter: Waiter,
+        store: &dyn ReadStore,
+        out: &mut Effects,
+    ) -> Result<Durability, MergeError> {
+        let Some(ticket) = self.merge_state(key, theirs, on_damage, store, out)? else {
             return Ok(Durability::OnDisk);
         };
         self.commits.wait(ticket, waiter);
@@ -33,6 +58,7 @@ impl Replica {
         &mut self,
         key: &ObjectKey,
         theirs: &EncodedState,
+        on_damage: OnDamage,
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<Option<Ticket>, MergeError> {
@@ -61,7 +87,7 @@ impl Replica {
             }
             preloaded = Some(before).filter(|before| !matches!(before, OldState::Replaced(_)));
         }
-        self.merge_decoded(key, theirs, preloaded, store, out)
+        self.merge_decoded(key, theirs, preloaded, on_damage, store, out)
     }
 
     /// Merges by decoding `theirs`. `preloaded` is this replica's state, if it has already been read.
@@ -70,6 +96,7 @@ impl Replica {
         key: &ObjectKey,
         theirs: &EncodedState,
         preloaded: Option<OldState>,
+        on_damage: OnDamage,
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<Option<Ticket>, MergeError> {
@@ -90,6 +117,12 @@ impl Replica {
                 .load_full_for_write(store_key, key, store, out)
                 .map_err(MergeError::Unreadable)?;
             outcome = self::merge_outcome(&before, theirs, &their_state)?;
+        }
+        if outcome != MergeOutcome::Ours
+            && on_damage == OnDamage::AwaitReread
+            && self.quarantine.may_be_intact(store_key)
+        {
+            return Err(MergeError::Unreadable(Unreadable("it is quarantined".to_owned())));
         }
         let (encoded, state) = match outcome {
             MergeOutcome::Ours | MergeOutcome::NeedsFullState => {
@@ -143,6 +176,13 @@ impl Replica {
             out,
         )))
     }
+}
+
+/// How a merge treats a quarantined row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OnDamage {
+    Overwrite,
+    AwaitReread,
 }
 
 /// Whether a state is on disk.

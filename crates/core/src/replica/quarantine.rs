@@ -1,7 +1,7 @@
 //! The quarantine for damaged objects. They are neither served nor replicated until they have been healed
 //! from peers.
 //!
-//! A damaged object accepts writes and merges as if it were absent. A locally minted write may be lost, so
+//! A damaged object accepts clients' writes as if it were absent. A locally minted write may be lost, so
 //! the partition's actor id is retired immediately (rule 1, actor ids). Reads fail until the object is
 //! healed, because acknowledged writes may be missing (rule 19, lost data; the trap "damaged objects"). The
 //! quarantine is persisted, so it survives restarts.
@@ -28,6 +28,8 @@ const PREFIX: &[u8] = b"quarantine/";
 /// The delay until a damaged row is read again. It doubles, since a read of a bad sector can take seconds.
 const MIN_REREAD_DELAY: Duration = Duration::from_secs(30);
 const MAX_REREAD_DELAY: Duration = Duration::from_hours(1);
+/// Repairs spare a damaged row for about this long. Refusing them for good would block hints and ring changes.
+const REPAIR_GRACE_PERIOD: Duration = Duration::from_mins(30);
 const MAX_REREADS_PER_STEP: usize = 64;
 
 /// Stored bytes that have a wrong checksum or can't be decoded.
@@ -81,7 +83,7 @@ impl QuarantineEntry {
 }
 
 impl Quarantine {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.objects.is_empty()
     }
 
@@ -108,6 +110,13 @@ impl Quarantine {
             (entry.is_written, entry.is_replaced) = (true, state.entries().is_empty());
             entry.reread = None;
         }
+    }
+
+    /// Whether a row was quarantined recently and not written since, so that a reread may release it.
+    pub(super) fn may_be_intact(&self, store_key: &StoreKey) -> bool {
+        // The delays double, so the last one is about the sum of the earlier ones.
+        let reread = self.objects.get(store_key).and_then(|entry| entry.reread);
+        reread.is_some_and(|(_, delay)| delay < REPAIR_GRACE_PERIOD)
     }
 
     /// Returns the unchanged rows that are due to be read again, and schedules their next read.
@@ -142,7 +151,7 @@ impl Quarantine {
             let partition = partitions.partition_of(token);
             self.has_placeholders |= store_key.is_placeholder();
             let mut entry = QuarantineEntry::new(partition, name);
-            if let Some(encoded) = rewritten_state(&store_key, store) {
+            if let Some(encoded) = readable_state(&store_key, store) {
                 entry.is_written = true;
                 entry.is_replaced = encoded.decode().is_ok_and(|state| state.entries().is_empty());
             }
@@ -437,7 +446,7 @@ pub fn drop_lost_objects(
             continue;
         };
         let mut description = describe(&store_key, name.as_ref());
-        if rewritten_state(&store_key, store).is_none() {
+        if readable_state(&store_key, store).is_none() {
             batch.delete(Keyspace::Objects, store_key.as_bytes().clone());
         } else {
             description.push_str(", except for its readable state");
@@ -453,8 +462,8 @@ fn describe(store_key: &StoreKey, name: Option<&ObjectKey>) -> String {
     name.map_or_else(|| format!("{store_key:?}"), ObjectKey::to_string)
 }
 
-/// The stored state of a quarantined object, if it has been rewritten and is readable.
-fn rewritten_state(store_key: &StoreKey, store: &dyn ReadStore) -> Option<EncodedState> {
+/// The stored state of a quarantined object, if it is readable: after a write, or after a passing error.
+pub(super) fn readable_state(store_key: &StoreKey, store: &dyn ReadStore) -> Option<EncodedState> {
     let record = store.get(Keyspace::Objects, store_key.as_bytes()).ok()??;
     decode_record(store_key, &record).ok().map(|(_, state)| state)
 }

@@ -1,6 +1,7 @@
 //! Validates, applies and mints a client's write on a replica (rules 2, 4 and 7). Hints are minted with the
 //! same logic.
 
+use super::lost::member_range;
 use super::{NewState, Replica, Unreadable, Waiter, WriteCause};
 use crate::encoded::{EncodedState, Manifest};
 use crate::object::context::Context;
@@ -239,7 +240,7 @@ impl Replica {
     pub fn mint(
         &mut self,
         wall: WallTime,
-        write: Write<'_>,
+        mut write: Write<'_>,
         waiter: Waiter,
         store: &dyn ReadStore,
         out: &mut Effects,
@@ -256,6 +257,12 @@ impl Replica {
         let may_replace_lost = self.quarantine.may_have_lost(partition);
         let floor =
             (may_replace_lost && !key.is_member()).then(|| Head::from_state(&current).floor);
+        if floor.is_some() && current == ObjectState::default() && self.is_lost_head(key, store) {
+            // Without a new floor, the next insertion would bring the members back.
+            write.context.is_typed = true;
+            write.context.stamp =
+                Stamp::mint(wall, [self.stamps.newest(wall), write.context.stamp]);
+        }
         let previous_stamp = current.entries().is_empty().then(|| current.newest_stamp());
         let long_row = (current.vector().len() > PRUNE_THRESHOLD).then(|| key.token());
         let mint = &mut || self.actors.mint_for(&partition, long_row);
@@ -280,12 +287,20 @@ impl Replica {
             self.quarantine.release(store_key, &mut self.commits, out);
         }
         if floor.is_some_and(|floor| Head::from_state(&state).floor > floor) {
-            self.quarantine.drop_lost_members(key, &mut self.commits, out);
+            self.quarantine.drop_lost_members(key, store, &mut self.commits, out);
         }
         let mut versions = state.count_visible(wall);
         versions.values +=
             u32::from(is_plain && self.members(store).has_typed_sibling(key, &state, wall));
         Ok(MintedWrite { dot: Some(dot), encoded, context, versions: versions.if_multiple() })
+    }
+
+    /// Whether a lost object has member rows.
+    fn is_lost_head(&self, key: &ObjectKey, store: &dyn ReadStore) -> bool {
+        let page = || self.rows(store).read_page(&member_range(key.token()), 2);
+        self.is_lost(key)
+            && page()
+                .is_ok_and(|page| page.rows.iter().any(|row| row.store_key != *key.store_key()))
     }
 }
 

@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use super::rounds::request_rounds;
+use super::tasks::update_sole_partitions;
 use super::transfer::{BUSY_POLL_INTERVAL, POLL_INTERVAL};
 use crate::identity::NodeId;
 use crate::peers::budget::AllowanceChange;
@@ -118,6 +119,7 @@ impl Shard {
         let cx = &mut self.shared.context(env);
         let trimming = trim_logs_and_indexes(is_moving, cx);
         self.tasks.notify_all(&Event::CapacityAvailable, cx);
+        update_sole_partitions(cx);
         self.tasks.start_due(cx);
         if cx.view.transition.as_ref().is_some_and(|transition| !transition.is_marked_settled()) {
             // Repeat the report, in case an earlier one was dropped by a full queue.

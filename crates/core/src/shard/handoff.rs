@@ -332,7 +332,7 @@ fn readdress(hint: &Hint, partition: Partition, primaries: &[NodeId], cx: &mut S
     if primaries.contains(&me) {
         // No need to wait for this write: batches sync in order, so it is durable before the hint is deleted.
         let unused_waiter = Waiter::Coordinator(cx.ids.next());
-        let result = cx.replica.merge(&hint.key, &hint.state, unused_waiter, cx.store, cx.out);
+        let result = cx.replica.repair(&hint.key, &hint.state, unused_waiter, cx.store, cx.out);
         if result.is_err() {
             return;
         }

@@ -8,7 +8,7 @@ use crate::encoded::EncodedState;
 use crate::hints::{HintError, HintWriter, NewHint};
 use crate::identity::NodeId;
 use crate::lifecycle::InactiveReason;
-use crate::object::ObjectKey;
+use crate::object::{Cell, ObjectKey, ObjectState, Sibling};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::DiskLevel;
 use crate::protocol::keys::{KeysPage, KeysRequest};
@@ -101,7 +101,9 @@ impl Shard {
         if incoming.round < self.shared.replica.rounds.get(incoming.partition) {
             return Some(Err(ReplicateRefusal::EarlierRound));
         }
-        if self.is_disk_full_for(incoming.purpose, state) || !self.shared.disk.fits_tombstone(key) {
+        if self.is_disk_full_for(incoming.purpose, state) && !self.is_expiry_change(key, state, env)
+            || !self.shared.disk.fits_tombstone(key)
+        {
             return Some(Err(ReplicateRefusal::DiskReserve));
         }
         let (request, partition) = (incoming.request, incoming.partition);
@@ -114,6 +116,11 @@ impl Shard {
                 let hint = NewHint { owner, key, partition, state };
                 self.store_hint(&hint, waiter, env)
             }
+            None if incoming.purpose == Purpose::Repair => self
+                .shared
+                .replica
+                .repair(key, state, waiter, env.store, env.out)
+                .map_err(merge_refusal),
             None => self
                 .shared
                 .replica
@@ -182,6 +189,28 @@ impl Shard {
         }
         // An undecodable state is refused later, with its own error.
         state.decode().is_ok_and(|state| state.has_values())
+    }
+
+    /// Whether a collection's head differs from the local one in its expiry, and in no value. A full disk accepts that,
+    /// because the removal of the last member must reset the expiry.
+    fn is_expiry_change(
+        &mut self,
+        key: &ObjectKey,
+        theirs: &EncodedState,
+        env: &mut Env<'_>,
+    ) -> bool {
+        let is_bare_head = |state: &ObjectState| {
+            state.has_collection_head() && !state.siblings().iter().any(Sibling::has_bytes)
+        };
+        let Some(theirs) = theirs.decode().ok().filter(is_bare_head) else { return false };
+        let Ok(Some(ours)) = self.shared.replica.read(key, env.store, env.out) else {
+            return false;
+        };
+        ours.decode().is_ok_and(|ours| {
+            let mut unseen =
+                theirs.entries().iter().filter(|entry| !ours.vector().covers(entry.dot)).peekable();
+            unseen.peek().is_some() && unseen.all(|entry| matches!(entry.cell, Cell::Expiry(_)))
+        })
     }
 
     /// Serves a peer's read.

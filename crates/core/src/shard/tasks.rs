@@ -236,7 +236,6 @@ impl Tasks {
         // Once readable again, the local replica counts as a source for confirming its partition.
         self.transfers.confirm_pulled(cx);
         self.start_exchanges(cx);
-        update_sole_partitions(cx);
         self.start_healing(cx);
         self.start_collection(cx);
     }
@@ -333,6 +332,9 @@ impl Tasks {
     }
 
     fn start_healing(&mut self, cx: &mut StepContext<'_>) {
+        if cx.replica.quarantine.is_empty() {
+            return;
+        }
         cx.replica.release_intact(cx.now.instant, cx.store, cx.out);
         let owned: Vec<Partition> = cx.slot.partitions_with_data(cx.view).collect();
         for partition in owned {

@@ -277,7 +277,7 @@ impl Write {
             && state
                 .recent
                 .iter()
-                .any(|record| !record.is_refused && record.requested_at >= dropped_at)
+                .any(|record| !record.is_refused && record.requested_at > self.requested_at)
     }
 
     /// Whether the record of this write may already have been dropped.

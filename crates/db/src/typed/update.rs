@@ -307,8 +307,12 @@ impl<'a> Updater<'a> {
             && object.is_empty_collection().await == Ok(true)
         {
             // The collection is now empty, so reset its expiry: members added later belong to a new object.
-            // If this fails, they inherit the old expiry.
-            let _ = self.reset_expiry(&object).await;
+            match self.reset_expiry(&object).await {
+                // It may have expired or been deleted meanwhile.
+                Ok(_)
+                | Err(Error::NotFound | Error::Request(RequestError::Type(TypeError::Unsure))) => {}
+                Err(error) => return Err(error.after_write()),
+            }
         }
         Ok(UpdateOutcome { after: Some(after).filter(|after| !after.is_empty()), ..outcome })
     }

@@ -202,7 +202,7 @@ impl StateTransfer {
 
     fn merge(&mut self, key: &ObjectKey, state: &EncodedState, cx: &mut StepContext<'_>) {
         let waiter = Waiter::Coordinator(self.id);
-        match cx.replica.merge(key, state, waiter, cx.store, cx.out) {
+        match cx.replica.repair(key, state, waiter, cx.store, cx.out) {
             Ok(Durability::OnDisk) => {}
             Ok(Durability::Pending) => {
                 self.unsynced.push_back(state.as_bytes().len());

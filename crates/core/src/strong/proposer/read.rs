@@ -1,7 +1,7 @@
 //! Reads, which check whether a majority has the same state on disk.
 //!
 //! If so, that state is the result, and nothing is written or promised. If the owners differ, a write is
-//! probably in progress, so the read is retried after a short delay. If they still differ, a write was only
+//! probably in progress, so the read is retried after a short delay. If there is still no majority for any state, a write was only
 //! partially accepted, and is completed first.
 
 use std::collections::BTreeMap;
@@ -153,6 +153,9 @@ impl Proposer {
 
     /// Completes the read if there are enough responses, and otherwise waits or retries.
     fn advance_read(&mut self, mut attempt: ReadAttempt, is_due: bool, now: Now, step: &mut Step) {
+        if attempt.scope == Scope::Majority && attempt.retries + 1 == MAX_ATTEMPTS {
+            self.ignore_partial_write(&mut attempt);
+        }
         let responses = &attempt.responses;
         let highest = responses.values().map(|response| response.ballot).max().unwrap_or_default();
         let has_highest = |owner: &NodeId| {
@@ -207,6 +210,21 @@ impl Proposer {
         }
         // A write was only partially accepted. It must be completed before it can be read.
         self.queued_writes.extend(attempt.requests);
+    }
+
+    /// If a majority agrees on a ballot, discards the responses above it, as if they were lost. That majority may be
+    /// unable to accept the later write, for example because its disks are full.
+    fn ignore_partial_write(&self, attempt: &mut ReadAttempt) {
+        let responses = &attempt.responses;
+        let has_majority = |ballot: &Ballot| {
+            self.is_majority(|owner| {
+                responses.get(owner).is_some_and(|response| response.ballot == *ballot)
+            })
+        };
+        if let Some(chosen) = responses.values().map(|response| response.ballot).find(has_majority)
+        {
+            attempt.responses.retain(|_, response| response.ballot <= chosen);
+        }
     }
 
     /// Completes `requests` with a state that a majority has on disk.

@@ -723,3 +723,18 @@ fn map_of_only_empty_fields_replaces_the_old_one() {
         assert_eq!(drill.get(0, &key), missing);
     });
 }
+
+#[test]
+fn long_read_returns_no_mix_of_old_and_new_members() {
+    run_drill(1, 1, |drill| {
+        let set = || key("redis.0", "set");
+        let replacement = |names: std::ops::Range<u32>| {
+            Update::Set(Document::Set(names.map(|name| name.to_string().into()).collect()))
+        };
+        drill.update(0, &set(), replacement(0..10), Expiry::Never);
+        let head = drill.call(0, async move |db| db.get_row(set()).await).expect("read");
+        drill.update(0, &set(), replacement(10..1_100), Expiry::Never);
+        let value = drill.call(0, async move |db| db.load_full_value(&set(), head).await);
+        assert_eq!(value.err(), Some(Error::Contended));
+    });
+}

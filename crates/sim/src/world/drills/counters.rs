@@ -458,3 +458,26 @@ fn expired_counter_does_not_return_with_its_base() {
         });
     }
 }
+
+#[test]
+fn write_from_before_drop_overwrites_no_later_one_of_slow_client() {
+    run_drill(3, 1, |drill| {
+        let lock = || key("strong.locks", "lock");
+        let times = [0, 1].map(|seconds| drill.in_seconds(seconds));
+        let put = |drill: &mut Drill, index: usize| {
+            let id = index as u128 + 1;
+            let idempotency =
+                Some(Idempotency { key: id, id: WriteId(id << 64), sent_at: times[index] });
+            let preconditions = Preconditions { idempotency, ..Preconditions::default() };
+            let value = Value { bytes: index.to_string().into(), metadata: Metadata::default() };
+            let mutation = Mutation::Put(value, Expiry::Never);
+            drill.call(1, async move |db| db.write(lock(), mutation, preconditions).await.is_ok())
+        };
+        assert!(put(drill, 0));
+        drill.wait(5);
+        drill.world.send_admin_request(0, AdminRequest::DropBucket(lock().bucket().clone()));
+        drill.wait(10);
+        assert!(put(drill, 1) && !put(drill, 0));
+        assert_eq!(drill.get(2, &lock()).as_deref(), Ok("1"));
+    });
+}

@@ -87,3 +87,42 @@ fn expiry_of_long_keys_leaves_room_for_merges() {
         }
     });
 }
+
+#[test]
+fn set_that_is_emptied_on_full_disks_loses_its_expiry() {
+    run_drill(3, 1, |drill| {
+        let key = key("redis.0", "set");
+        let member = |is_inserted| Update::Members([("member".into(), is_inserted)].into());
+        drill.update(0, &key, member(true), Expiry::At(drill.in_seconds(20)));
+        drill.wait(1);
+        fill_disks(drill, DiskLevel::Critical);
+        drill.update(0, &key, member(false), Expiry::Never);
+        drill.kill(&[0]);
+        (1..3).for_each(|node| {
+            drill.world.broadcast_to_shards(node, &Input::Disk(DiskLevel::Enough))
+        });
+        drill.update(1, &key, member(true), Expiry::Never);
+        drill.wait(30);
+        assert_eq!(drill.get(1, &key).as_deref(), Ok(r#"["member"]"#));
+    });
+}
+
+#[test]
+fn strong_key_is_readable_after_write_that_full_owners_refused() {
+    run_drill(3, 1, |drill| {
+        let lock = || key("strong.locks", "lock");
+        let nodes = drill.nodes_for(&lock());
+        drill.set(nodes[0], &lock(), "old", Expiry::Never);
+        drill.wait(1);
+        for &node in &nodes[1..] {
+            drill.world.broadcast_to_shards(node, &Input::Disk(DiskLevel::Critical));
+        }
+        let put =
+            drill.call(nodes[0], async move |db| db.set(lock(), "new".into(), Expiry::Never).await);
+        assert!(put.is_err());
+        drill.wait(15);
+        for node in nodes {
+            assert_eq!(drill.get(node, &lock()).as_deref(), Ok("old"));
+        }
+    });
+}

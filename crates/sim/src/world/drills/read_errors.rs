@@ -1,8 +1,9 @@
 //! A row that can't be read never counts as missing, and a damaged one blocks nothing for good (rules 13 and 19).
 
 use stator_core::membership::admin::AdminRequest;
-use stator_core::object::ObjectKey;
+use stator_core::object::{Container, ObjectKey};
 use stator_core::protocol::store::Keyspace;
+use stator_core::types::Update;
 use stator_db::{Expiry, Mutation};
 
 use super::cold_reads::COLD;
@@ -156,5 +157,61 @@ fn passing_error_ends_quarantine_unless_the_row_was_overwritten() {
         drill.set(0, &key, "sibling", Expiry::Never);
         drill.wait(120);
         assert!(drill.get(0, &key).is_err(), "the first value is missing");
+    });
+}
+
+#[test]
+fn repair_spares_row_that_is_briefly_unreadable_on_two_owners() {
+    run_drill_with(COLD, Release::Current, 3, 1, |drill| {
+        let key = key("redis.0", "key");
+        drill.set(0, &key, "old", Expiry::Never);
+        drill.wait(1);
+        drill.kill(&[2]);
+        drill.wait(15);
+        drill.set(0, &key, "new", Expiry::Never);
+        drill.wait(15);
+        for node in 0..2 {
+            assert!(drill.world.nodes[node].disk.corrupt_key(key.store_key().as_bytes()));
+        }
+        drill.start(&[2]);
+        drill.wait(120);
+        drill.world.nodes.iter_mut().for_each(|node| node.disk.clear_damage());
+        drill.wait(240);
+        assert_eq!(drill.get(2, &key).as_deref(), Ok("new"));
+        assert_eq!(drill.world.pending_repairs(), [""; 0]);
+    });
+}
+
+fn insert(drill: &mut Drill, key: &ObjectKey, name: &'static str) {
+    drill.update(0, key, Update::Members([(name.into(), true)].into()), Expiry::Never);
+    drill.wait(1);
+}
+
+#[test]
+fn delete_of_lost_head_deletes_its_members() {
+    run_drill_with(COLD, Release::Current, 1, 1, |drill| {
+        let key = key("default", "set");
+        insert(drill, &key, "old");
+        assert!(drill.world.nodes[0].disk.corrupt_key(key.store_key().as_bytes()));
+        assert!(drill.get(0, &key).is_err());
+        assert_eq!(drill.write(0, &key, Mutation::Delete), Ok(()));
+        insert(drill, &key, "new");
+        assert_eq!(drill.get(0, &key).as_deref(), Ok(r#"["new"]"#));
+    });
+}
+
+#[test]
+fn delete_spares_later_member_that_is_readable_again() {
+    run_drill_with(COLD, Release::Current, 1, 1, |drill| {
+        let set = || key("default", "set");
+        insert(drill, &set(), "old");
+        let context = drill.call(0, async move |db| db.get(&set()).await).expect("read").context;
+        insert(drill, &set(), "new");
+        let member = set().member_key(Container::Set, b"new");
+        assert!(drill.world.nodes[0].disk.corrupt_key(member.store_key().as_bytes()));
+        assert!(drill.get(0, &set()).is_err());
+        drill.world.nodes[0].disk.clear_damage();
+        drill.call(0, async move |db| db.delete(set(), context).await).expect("deleted");
+        assert_eq!(drill.get(0, &set()).as_deref(), Ok(r#"["new"]"#));
     });
 }
