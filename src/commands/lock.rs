@@ -58,7 +58,11 @@ pub(super) async fn run(args: LockArgs) -> CommandResult {
             result
         }
         _ => {
-            let detail = if was_stopped { ", so the command was stopped" } else { "" };
+            let detail = match (was_stopped, stdin().is_terminal()) {
+                (true, true) => ", so the command was stopped, but not its children",
+                (true, false) => ", so the command was stopped",
+                (false, _) => "",
+            };
             let text = format!(
                 "the lock on {display_name} was lost while the command ran{detail}: somebody else may have run at the same time"
             );

@@ -98,9 +98,9 @@ fn set_that_is_emptied_on_full_disks_loses_its_expiry() {
         fill_disks(drill, DiskLevel::Critical);
         drill.update(0, &key, member(false), Expiry::Never);
         drill.kill(&[0]);
-        (1..3).for_each(|node| {
-            drill.world.broadcast_to_shards(node, &Input::Disk(DiskLevel::Enough))
-        });
+        for node in 1..3 {
+            drill.world.broadcast_to_shards(node, &Input::Disk(DiskLevel::Enough));
+        }
         drill.update(1, &key, member(true), Expiry::Never);
         drill.wait(30);
         assert_eq!(drill.get(1, &key).as_deref(), Ok(r#"["member"]"#));
