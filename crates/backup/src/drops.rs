@@ -38,9 +38,9 @@ impl DropWatch {
     }
 }
 
-pub(crate) async fn count_drops(client: &Client, bucket: &[u8]) -> Result<u64, ClientError> {
+async fn count_drops(client: &Client, bucket: &[u8]) -> Result<u64, ClientError> {
     match files::retry(|| client.bucket(bucket)).await {
-        // The requests for objects report an invalid name or a missing permission.
+        // The writes report an invalid name or a missing permission.
         Err(ClientError::Problem(problem)) if matches!(problem.status, 400 | 403) => Ok(0),
         result => Ok(properties::number(&result?, "drops").unwrap_or(0)),
     }

@@ -27,7 +27,6 @@ use stator_tool::owners::Owners;
 use tokio::sync::oneshot;
 
 use self::dir::ExportDir;
-use crate::drops::count_drops;
 use crate::files;
 use crate::manifest::{self, Entry, Manifest};
 use crate::progress::Progress;
@@ -237,7 +236,9 @@ async fn check_not_dropped(
     bucket: &[u8],
     before: &BucketDocument,
 ) -> Result<(), Failure> {
-    if count_drops(client, bucket).await? <= properties::number(before, "drops").unwrap_or(0) {
+    let after = files::retry(|| client.bucket(bucket)).await?;
+    let drops = |bucket| properties::number(bucket, "drops").unwrap_or(0);
+    if drops(&after) <= drops(before) {
         return Ok(());
     }
     Err(Failure::new(format!(
