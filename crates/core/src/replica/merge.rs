@@ -103,7 +103,7 @@ impl Replica {
         let their_state = theirs.decode().map_err(|_| MergeError::Undecodable)?;
         let store_key = key.store_key();
         if key.bucket().is_strong() {
-            return self.replace_older(key, theirs, &their_state, store, out);
+            return self.replace_older(key, theirs, &their_state, on_damage, store, out);
         }
         let mut before = match preloaded {
             Some(before) => before,
@@ -118,12 +118,6 @@ impl Replica {
                 .map_err(MergeError::Unreadable)?;
             outcome = self::merge_outcome(&before, theirs, &their_state)?;
         }
-        if outcome != MergeOutcome::Ours
-            && on_damage == OnDamage::AwaitReread
-            && self.quarantine.may_be_intact(store_key)
-        {
-            return Err(MergeError::Unreadable(Unreadable("it is quarantined".to_owned())));
-        }
         let (encoded, state) = match outcome {
             MergeOutcome::Ours | MergeOutcome::NeedsFullState => {
                 return Ok(self.buffer.ticket(store_key.as_bytes()));
@@ -131,6 +125,7 @@ impl Replica {
             MergeOutcome::Theirs => (theirs.clone(), their_state),
             MergeOutcome::Both(encoded, state) => (encoded, state),
         };
+        self.check_may_overwrite(key, on_damage)?;
         let siblings = state.siblings().len() as u32;
         out.push(Effect::Observe(Observation::Merged { key: key.clone(), siblings }));
         let cause = if matches!(before, OldState::Absent) {
@@ -148,6 +143,7 @@ impl Replica {
         key: &ObjectKey,
         theirs: &EncodedState,
         their_state: &ObjectState,
+        on_damage: OnDamage,
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<Option<Ticket>, MergeError> {
@@ -155,6 +151,7 @@ impl Replica {
         let before =
             self.load_full_for_write(store_key, key, store, out).map_err(MergeError::Unreadable)?;
         let OldState::State(ours) = &before else {
+            self.check_may_overwrite(key, on_damage)?;
             return Ok(Some(self.write_state(
                 key,
                 &before,
@@ -175,6 +172,13 @@ impl Replica {
             WriteCause::Changed,
             out,
         )))
+    }
+
+    fn check_may_overwrite(&self, key: &ObjectKey, on_damage: OnDamage) -> Result<(), MergeError> {
+        if on_damage == OnDamage::AwaitReread && self.quarantine.may_be_intact(key.store_key()) {
+            return Err(MergeError::Unreadable(Unreadable("it is quarantined".to_owned())));
+        }
+        Ok(())
     }
 }
 

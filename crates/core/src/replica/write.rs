@@ -257,7 +257,10 @@ impl Replica {
         let may_replace_lost = self.quarantine.may_have_lost(partition);
         let floor =
             (may_replace_lost && !key.is_member()).then(|| Head::from_state(&current).floor);
-        if floor.is_some() && current == ObjectState::default() && self.is_lost_head(key, store) {
+        if floor.is_some()
+            && current == ObjectState::default()
+            && self.is_lost_head(key, store).map_err(MintError::Unreadable)?
+        {
             // Without a new floor, the next insertion would bring the members back.
             write.context.is_typed = true;
             write.context.stamp =
@@ -296,11 +299,12 @@ impl Replica {
     }
 
     /// Whether a lost object has member rows.
-    fn is_lost_head(&self, key: &ObjectKey, store: &dyn ReadStore) -> bool {
-        let page = || self.rows(store).read_page(&member_range(key.token()), 2);
-        self.is_lost(key)
-            && page()
-                .is_ok_and(|page| page.rows.iter().any(|row| row.store_key != *key.store_key()))
+    fn is_lost_head(&self, key: &ObjectKey, store: &dyn ReadStore) -> Result<bool, Unreadable> {
+        if !self.is_lost(key) {
+            return Ok(false);
+        }
+        let page = self.rows(store).read_page(&member_range(key.token()), 2)?;
+        Ok(page.rows.iter().any(|row| row.store_key != *key.store_key()))
     }
 }
 

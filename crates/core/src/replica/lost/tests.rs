@@ -80,3 +80,13 @@ fn lost_object_is_not_healable() {
         assert_eq!(replica.quarantine.healable(PARTITION, now).count(), 0);
     }
 }
+
+#[test]
+fn lost_object_is_not_replaced_while_its_members_are_unknown() {
+    let key = object("carts", b"alice");
+    let (mut replica, mut disk) = replica_with_lost(&key);
+    disk.fails_scans = true;
+    let put = write(&key, "pear", Context::default(), 100);
+    let minted = replica.mint(WallTime::default(), put, WAITER, &disk, &mut Effects::new());
+    assert!(matches!(minted, Err(MintError::Unreadable(_))), "{minted:?}");
+}

@@ -3,8 +3,8 @@ use proptest::prelude::*;
 use super::super::tests::{Disk, WAITER, object, replica_with_cache, write};
 use super::super::write::Write;
 use super::*;
-use crate::object::ConflictRule;
 use crate::object::context::Context;
+use crate::object::{ConflictRule, StrongState};
 use crate::protocol::request::{NewValue, Precedence};
 use crate::protocol::store::Keyspace;
 use crate::time::WallTime;
@@ -57,6 +57,18 @@ fn manifest_supersedes_only_on_overwrite() {
     let second = node.mint(2, write(&key, "b", context_of(&first), 100));
     let sibling = node.mint(3, write(&key, "c", Context::default(), 100));
     assert_eq!([&first, &second, &sibling].map(supersedes), [None, Some(first.digest()), None]);
+}
+
+#[test]
+fn refill_spares_strong_key_that_may_be_intact() {
+    let mut node = Node { key: object("strong.locks", b"k"), ..Node::new(1, 0) };
+    let [old, new] = [1, 2].map(|version| {
+        EncodedState::from_bytes(StrongState { version, ..StrongState::default() }.encode())
+    });
+    node.merge(&new);
+    node.disk.damaged.push(node.key.store_key().as_bytes().clone());
+    let result = node.replica.repair(&node.key, &old, WAITER, &node.disk, &mut Effects::new());
+    assert!(matches!(result, Err(MergeError::Unreadable(_))), "{result:?}");
 }
 
 #[derive(Clone, Debug)]
