@@ -215,13 +215,13 @@ impl<'a> TypedObject<'a> {
 
     /// Counts the members, stopping early once there are at least `threshold`.
     pub(crate) async fn count(&self, threshold: usize) -> Result<usize, Error> {
-        let count = self.count_once(threshold).await?;
+        let Some(count) = self.count_once(threshold).await? else { return Ok(0) };
         if count > 0 || self.head.container(self.db.now()).is_none() {
             return Ok(count);
         }
         // A count reads the members at different times, so it can miss all of a set whose members keep being replaced.
         // Each insertion first writes the head. One that had done so before the first count shows in the second.
-        let count = Box::pin(self.count_once(threshold)).await?;
+        let count = Box::pin(self.count_once(threshold)).await?.unwrap_or(0);
         Ok(if count == 0 { Box::pin(self.has_new_insertion()).await?.into() } else { count })
     }
 
@@ -236,8 +236,9 @@ impl<'a> TypedObject<'a> {
             && current.reply.state.entries().iter().any(is_new))
     }
 
-    async fn count_once(&self, threshold: usize) -> Result<usize, Error> {
-        let Some(container) = self.head.container(self.db.now()) else { return Ok(0) };
+    /// Returns `None` if there is no collection, or if it was deleted during the count.
+    async fn count_once(&self, threshold: usize) -> Result<Option<usize>, Error> {
+        let Some(container) = self.head.container(self.db.now()) else { return Ok(None) };
         let (mut count, mut after, mut may_use_index) = (0, None, true);
         loop {
             // An emptiness check tries the first few rows before the index, since they usually contain a
@@ -246,15 +247,17 @@ impl<'a> TypedObject<'a> {
                 && std::mem::take(&mut may_use_index)
                 && let Some(result) = Box::pin(self.query_index(container, None)).await?
             {
-                return Ok(result.count);
+                return Ok(Some(result.count));
             }
             let limit = if after.is_none() && threshold == 1 { PROBE_PAGE_SIZE } else { PAGE_SIZE };
+            let may_be_partial = after.is_some() && threshold > 1;
             let scope = self.db.budget.scope();
             let page = self.list_rows(&self.db.with_budget(&scope), after, limit).await?;
             let members = page.entries.iter().filter_map(|row| self.decode_member(row, container));
             (count, after) = (count + members.count(), page.next);
             if count >= threshold || after.is_none() {
-                return Ok(count);
+                let is_deleted = may_be_partial && Box::pin(self.is_deleted_since()).await?;
+                return Ok((!is_deleted).then_some(count));
             }
         }
     }

@@ -304,7 +304,7 @@ impl<'a> Updater<'a> {
         }
         if after.is_empty()
             && object.head.expires_at.is_some()
-            && object.is_empty_collection().await == Ok(true)
+            && object.is_empty_collection().await.map_err(Error::after_write)?
         {
             // The collection is now empty, so reset its expiry: members added later belong to a new object.
             match self.reset_expiry(&object).await {

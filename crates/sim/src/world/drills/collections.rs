@@ -1,96 +1,20 @@
 //! An update of a collection takes several writes. Whichever of them fails, no empty collection hides a concurrent
 //! write (safety rule 24).
 
-use std::future::ready;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use stator_core::bucket::{MutableProperties, PropertyGroup};
-use stator_core::membership::admin::{AdminRequest, AdminResult};
+use stator_core::membership::admin::AdminRequest;
 use stator_core::object::{Content, ObjectKey};
-use stator_core::protocol::members::IndexResponse;
-use stator_core::protocol::request::{
-    ClientResult, ListPage, NewValue, Operation, Outcome, RequestError, Response,
-};
+use stator_core::protocol::request::{ClientResult, Operation, Outcome};
 use stator_core::quorum::{Level, QuorumSettings};
-use stator_core::ring::view::View;
-use stator_core::time::{Instant, WallTime};
 use stator_core::types::{Document, Tally, Update};
-use stator_db::{Db, Error, Expiry, KeyLock, Mutation, Node, Preconditions, Put, json};
+use stator_db::{Db, Error, Expiry, Mutation, Preconditions, Put, json};
 
 use super::counters::overwrite;
+use super::failing_node::{FailingNode, refuse_index};
 use super::{Drill, SimulatedNode, add, durable_object, in_field, key, run_drill};
-
-/// Runs before each operation, and gets its number. May respond in the node's place.
-type Hook = for<'a> fn(&'a SimulatedNode, &Operation, usize) -> BoxFuture<'a, Option<Response>>;
-
-/// A node that refuses all puts after the first few, or lets another client act between operations.
-struct FailingNode {
-    node: SimulatedNode,
-    puts_left: AtomicUsize,
-    hook: Option<Hook>,
-    operations: AtomicUsize,
-}
-
-impl FailingNode {
-    fn new(node: SimulatedNode, puts: usize, hook: Option<Hook>) -> Self {
-        Self { node, puts_left: puts.into(), hook, operations: 0.into() }
-    }
-}
-
-fn is_confirmation(value: &NewValue) -> bool {
-    matches!(value, NewValue::Typed(change) if change.is_confirmation())
-}
-
-impl Node for FailingNode {
-    fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientResult> {
-        let take_put = || {
-            let decrement = |left: usize| left.checked_sub(1);
-            self.puts_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok()
-        };
-        if matches!(&operation, Operation::Put(put) if !is_confirmation(&put.value)) && !take_put()
-        {
-            return ready(Err(RequestError::Overloaded)).boxed();
-        }
-        let number = self.operations.fetch_add(1, Ordering::Relaxed);
-        let before = self.hook.map(|hook| hook(&self.node, &operation, number));
-        Box::pin(async move {
-            if let Some(before) = before
-                && let Some(response) = before.await
-            {
-                return Ok(response);
-            }
-            self.node.request(operation, timeout).await
-        })
-    }
-
-    fn enable_types(&self, timeout: Duration) -> BoxFuture<'_, AdminResult> {
-        self.node.enable_types(timeout)
-    }
-
-    fn lock(&self, key: &ObjectKey, timeout: Duration) -> BoxFuture<'_, Option<KeyLock>> {
-        self.node.lock(key, timeout)
-    }
-
-    fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()> {
-        self.node.sleep(duration)
-    }
-
-    fn view(&self) -> Arc<View> {
-        self.node.view()
-    }
-
-    fn wall_time(&self) -> WallTime {
-        self.node.wall_time()
-    }
-
-    fn instant(&self) -> Instant {
-        self.node.instant()
-    }
-}
 
 fn member(name: &'static str, is_inserted: bool) -> Update {
     Update::Members([(name.into(), is_inserted)].into())
@@ -484,18 +408,15 @@ fn set_that_is_never_empty_keeps_its_expiry() {
         node: &'a SimulatedNode,
         operation: &Operation,
         number: usize,
-    ) -> BoxFuture<'a, Option<Response>> {
-        // Without an index, a count reads page after page.
-        let is_query = matches!(operation, Operation::List(list) if list.members.iter().any(|members| members.query.is_some()));
-        let no_index =
-            ListPage { index_responses: vec![IndexResponse::Unavailable], ..ListPage::default() };
+    ) -> BoxFuture<'a, Option<ClientResult>> {
+        let response = refuse_index(operation);
         Box::pin(async move {
             let (db, key) = (Db::new(node, Duration::from_secs(2), 1 << 20), key("default", "key"));
             for (name, is_inserted) in [(number + 1, true), (number, false)] {
                 let update = Update::Members([(name.to_string().into(), is_inserted)].into());
                 db.update(&key, &update, Expiry::Never).await.expect("the update succeeds");
             }
-            is_query.then(|| Response::List(no_index))
+            response
         })
     }
     run_drill(3, 1, |drill| {
@@ -578,7 +499,7 @@ fn last_removal_undoes_no_concurrent_renewal() {
         node: &'a SimulatedNode,
         operation: &Operation,
         _: usize,
-    ) -> BoxFuture<'a, Option<Response>> {
+    ) -> BoxFuture<'a, Option<ClientResult>> {
         let is_reset = matches!(operation, Operation::Put(put) if put.key.member().is_none());
         Box::pin(async move {
             let (db, key) = (Db::new(node, Duration::from_secs(2), 1 << 20), key("default", "key"));
