@@ -1,6 +1,8 @@
 //! `stator cluster rescue` recovers every kind of object from a removed node.
 
-use crate::harness::{Cluster, Node, Redis, Request, assert_success, json, version_to_commit};
+use crate::harness::{
+    Cluster, Node, Redis, Request, assert_success, json, stderr, version_to_commit, wait_until,
+};
 
 /// Enough keys of each kind that the removed node owns some.
 const KEYS: usize = 24;
@@ -125,9 +127,12 @@ fn rescue_keeps_fences_and_follows_converted_databases() {
     assert_eq!(Redis::connect(&new.resp).command("GET plain"), "v");
     assert_eq!(new.send(&Request::get("/v1/kv/maps/m")).json()["n"], 5);
     assert_eq!(put(&new, "kept", "7"), 204);
-    let version = new.send(&Request::get("/v1/kv/strong.files/kept?tokens=true")).json()["version"]
-        .to_string();
-    assert!(version.trim_matches('"').parse::<u64>().is_ok_and(|version| version > 7), "{version}");
+    assert!(version_of(&new, "strong.files/kept") > 7);
+}
+
+fn version_of(node: &Node, path: &str) -> u64 {
+    let tokens = node.send(&Request::get(format!("/v1/kv/{path}?tokens=true"))).json();
+    tokens["version"].to_string().trim_matches('"').parse().expect("a version")
 }
 
 #[test]
@@ -138,6 +143,47 @@ fn rescue_fails_if_another_cluster_has_a_later_written_value() {
     assert_eq!(Redis::connect(&new.resp).command("SET key restored"), "+OK");
     let data = old.data.to_str().expect("a plain path");
     let output = new.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]);
-    let stderr = String::from_utf8_lossy(&output.stderr);
+    let stderr = stderr(&output);
     assert!(!output.status.success() && stderr.contains("has another value"), "{stderr}");
+}
+
+/// Each node has forced a ring without the other, and they have since changed the same buckets.
+#[test]
+fn rescue_after_two_forced_recoveries_loses_nothing_silently() {
+    let mut cluster = Cluster::with_founder_flags(2, &["--partitions", "8"]);
+    assert_eq!(cluster.converge("2m"), Ok(()));
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    let cli = |node: &Node, line: &str| node.cli(&line.split(' ').collect::<Vec<_>>());
+    let histories: [&[&str]; 2] = [
+        &["put carts key ours"],
+        &[
+            "bucket set carts conflicts=lww",
+            "put carts key theirs",
+            "put orders old v",
+            "bucket drop orders --yes",
+            "put orders new v",
+            "put strong.locks theirs v",
+        ],
+    ];
+    for (node, lines) in cluster.nodes.iter_mut().zip(histories) {
+        node.start(&[]);
+        wait_until("the peer is down", || {
+            cli(node, "cluster recover --force").status.success().then_some(())
+        });
+        Cluster::wait_settled(node);
+        node.wait_ready();
+        for line in lines {
+            assert_success(&cli(node, line));
+        }
+        node.stop();
+    }
+    cluster.nodes[0].start(&[]);
+    let (node, data) = (&cluster.nodes[0], cluster.nodes[1].data.to_str().expect("a plain path"));
+    node.wait_ready();
+    let output = node.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]);
+    let stderr = stderr(&output);
+    assert!(!output.status.success() && stderr.contains("missed a drop"), "{stderr}");
+    assert_eq!(node.send(&Request::get("/v1/kv/carts/key")).status, 300);
+    assert_success(&cli(node, "put strong.locks ours v"));
+    assert!(version_of(node, "strong.locks/ours") > 1 << 40, "new versions pass the other node's");
 }

@@ -419,3 +419,6 @@ pub(crate) async fn send_once(client: &Client, call: Call) -> Result<Response<By
     };
     if is_decided { Ok(response) } else { Err(problem(&response, effect)) }
 }
+
+#[cfg(test)]
+mod tests;

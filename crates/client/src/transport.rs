@@ -540,4 +540,4 @@ fn may_repeat(response: &Response<Incoming>, effect: Effect) -> bool {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -11,7 +11,9 @@ use crate::route::{Balancing, RetryPolicy, Route};
 const NAME: ObjectName<'static> = ObjectName { bucket: b"carts", key: b"alice" };
 
 /// Starts a server that reads one request head, sends `response` and closes the connection.
-async fn serve_once(response: &'static [u8]) -> (Client, tokio::task::JoinHandle<String>) {
+pub(crate) async fn serve_once(
+    response: &'static [u8],
+) -> (Client, tokio::task::JoinHandle<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has free ports");
     let address = listener.local_addr().expect("it is bound");
     let server = tokio::spawn(async move {
