@@ -2,6 +2,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use super::*;
+use crate::transport::tests::dead_node;
 
 /// Starts a server that responds with `bodies` in order. Its task returns the request lines.
 async fn serve(bodies: Vec<String>) -> (Client, tokio::task::JoinHandle<Vec<String>>) {
@@ -164,8 +165,7 @@ async fn failed_collection_read_does_not_skip_key() {
 
 #[tokio::test]
 async fn listing_leaves_dead_and_failing_nodes() {
-    let (dead, server) = serve(Vec::new()).await;
-    server.await.expect("its port is closed");
+    let (dead, _socket) = dead_node();
     let (failing, _server) = serve(vec![line("a", 1) + "{", line("wrong", 2)]).await;
     let (healthy, server) = serve(vec![line("b", 2)]).await;
     let route = Route::new(&[dead.clone(), failing, healthy], crate::route::Balancing::Pinned);

@@ -2,7 +2,7 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 
 use super::*;
 use crate::object::{Context, Fetched, NewObject, ObjectName, RequestOptions};
@@ -31,6 +31,13 @@ pub(crate) async fn serve_once(
     (client(address), server)
 }
 
+/// A client whose connections are refused. The socket reserves the port, so that no other server gets it.
+pub(crate) fn dead_node() -> (Client, TcpSocket) {
+    let socket = TcpSocket::new_v4().expect("a socket");
+    socket.bind(([127, 0, 0, 1], 0).into()).expect("loopback has free ports");
+    (client(socket.local_addr().expect("it is bound")), socket)
+}
+
 fn client(address: SocketAddr) -> Client {
     Client::new(address.to_string().parse().expect("an address is an endpoint"))
 }
@@ -41,10 +48,8 @@ async fn put(client: &Client) -> Result<crate::object::Written, ClientError> {
 
 #[tokio::test]
 async fn closed_port_is_unreachable_and_refused() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has free ports");
-    let address = listener.local_addr().expect("it is bound");
-    drop(listener);
-    let error = put(&client(address)).await.expect_err("no listener");
+    let (dead, _socket) = dead_node();
+    let error = put(&dead).await.expect_err("no listener");
     assert!(matches!(error, ClientError::Unreachable { .. }), "{error:?}");
     assert_eq!(error.outcome(), Outcome::Refused);
     assert!(error.advice().is_some_and(|advice| advice.contains("--endpoint")));
