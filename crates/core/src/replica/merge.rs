@@ -164,6 +164,7 @@ impl Replica {
         if newest == *ours {
             return Ok(self.buffer.ticket(store_key.as_bytes()));
         }
+        self.check_may_overwrite(key, on_damage)?;
         let state = newest.decode().map_err(|_| MergeError::Undecodable)?;
         Ok(Some(self.write_state(
             key,

@@ -4,7 +4,7 @@ use super::super::tests::{Disk, WAITER, object, replica_with_cache, write};
 use super::super::write::Write;
 use super::*;
 use crate::object::context::Context;
-use crate::object::{ConflictRule, StrongState};
+use crate::object::{Ballot, ConflictRule, StrongState};
 use crate::protocol::request::{NewValue, Precedence};
 use crate::protocol::store::Keyspace;
 use crate::time::WallTime;
@@ -62,12 +62,18 @@ fn manifest_supersedes_only_on_overwrite() {
 #[test]
 fn refill_spares_strong_key_that_may_be_intact() {
     let mut node = Node { key: object("strong.locks", b"k"), ..Node::new(1, 0) };
-    let [old, new] = [1, 2].map(|version| {
-        EncodedState::from_bytes(StrongState { version, ..StrongState::default() }.encode())
+    let [old, local, new] = [1, 2, 3].map(|version| {
+        let ballot = Ballot::last_of(version);
+        EncodedState::from_bytes(StrongState { ballot, version, ..StrongState::default() }.encode())
     });
-    node.merge(&new);
+    node.merge(&local);
     node.disk.damaged.push(node.key.store_key().as_bytes().clone());
     let result = node.replica.repair(&node.key, &old, WAITER, &node.disk, &mut Effects::new());
+    assert!(matches!(result, Err(MergeError::Unreadable(_))), "{result:?}");
+
+    // The row is readable again, but a write would cancel the reread that releases it.
+    node.disk.damaged.clear();
+    let result = node.replica.repair(&node.key, &new, WAITER, &node.disk, &mut Effects::new());
     assert!(matches!(result, Err(MergeError::Unreadable(_))), "{result:?}");
 }
 
