@@ -147,12 +147,28 @@ fn rescue_fails_if_another_cluster_has_a_later_written_value() {
     assert!(!output.status.success() && stderr.contains("has another value"), "{stderr}");
 }
 
-/// Each node has forced a ring without the other, and they have since changed the same buckets.
-#[test]
-fn rescue_after_two_forced_recoveries_loses_nothing_silently() {
+/// Two nodes each force a ring without the other, and take their own writes. Only the first is left running.
+fn split_by_forced_recoveries(write: impl Fn(usize, &Node)) -> Cluster {
     let mut cluster = Cluster::with_founder_flags(2, &["--partitions", "8"]);
     assert_eq!(cluster.converge("2m"), Ok(()));
     cluster.nodes.iter_mut().for_each(Node::kill);
+    for (index, node) in cluster.nodes.iter_mut().enumerate() {
+        node.start(&[]);
+        wait_until("the peer is down", || {
+            node.cli(&["cluster", "recover", "--force"]).status.success().then_some(())
+        });
+        Cluster::wait_settled(node);
+        node.wait_ready();
+        write(index, node);
+        node.stop();
+    }
+    cluster.nodes[0].start(&[]);
+    cluster.nodes[0].wait_ready();
+    cluster
+}
+
+#[test]
+fn rescue_after_two_forced_recoveries_loses_nothing_silently() {
     let cli = |node: &Node, line: &str| node.cli(&line.split(' ').collect::<Vec<_>>());
     let histories: [&[&str]; 2] = [
         &["put carts key ours"],
@@ -165,25 +181,40 @@ fn rescue_after_two_forced_recoveries_loses_nothing_silently() {
             "put strong.locks theirs v",
         ],
     ];
-    for (node, lines) in cluster.nodes.iter_mut().zip(histories) {
-        node.start(&[]);
-        wait_until("the peer is down", || {
-            cli(node, "cluster recover --force").status.success().then_some(())
-        });
-        Cluster::wait_settled(node);
-        node.wait_ready();
-        for line in lines {
+    let cluster = split_by_forced_recoveries(|index, node| {
+        for line in histories[index] {
             assert_success(&cli(node, line));
         }
-        node.stop();
-    }
-    cluster.nodes[0].start(&[]);
+    });
     let (node, data) = (&cluster.nodes[0], cluster.nodes[1].data.to_str().expect("a plain path"));
-    node.wait_ready();
     let output = node.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]);
     let stderr = stderr(&output);
     assert!(!output.status.success() && stderr.contains("missed a drop"), "{stderr}");
     assert_eq!(node.send(&Request::get("/v1/kv/carts/key")).status, 300);
     assert_success(&cli(node, "put strong.locks ours v"));
     assert!(version_of(node, "strong.locks/ours") > 1 << 40, "new versions pass the other node's");
+}
+
+/// Two siblings of 7 MiB exceed a request's memory, and four its body, so they are put back as new versions.
+#[test]
+fn repeated_rescue_keeps_oversized_rows_deleted() {
+    let rows = [("two", 2_u8), ("four", 4)];
+    let path = |key: &str| format!("/v1/kv/carts/{key}");
+    let cluster = split_by_forced_recoveries(|index, node| {
+        for (key, siblings) in rows.into_iter().filter(|_| index == 1) {
+            for byte in 0..siblings {
+                assert_eq!(node.send(&Request::put(path(key), vec![byte; 7 << 20])).status, 204);
+            }
+        }
+    });
+    let (node, data) = (&cluster.nodes[0], cluster.nodes[1].data.to_str().expect("a plain path"));
+    let statuses = || rows.map(|(key, _)| node.send(&Request::get(path(key))).status);
+    assert_success(&node.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]));
+    assert_eq!(statuses(), [300; 2]);
+    for (key, _) in rows {
+        assert_success(&node.cli(&["delete", "carts", key]));
+    }
+    let stderr = stderr(&node.cli(&["cluster", "rescue", "--data", data]));
+    assert_eq!(statuses(), [404; 2]);
+    assert!(stderr.contains("may have deleted"), "{stderr}");
 }

@@ -231,7 +231,8 @@ impl Rescue {
                 Err(ClientError::Problem(problem))
                     if matches!(problem.status, 400 | 403 | 404 | 413) =>
                 {
-                    is_too_large = problem.status == 413;
+                    // A row can fit into the body, and still exceed a request's memory (`typed-invalid`).
+                    is_too_large = problem.status == 413 || problem.slug == "typed-invalid";
                 }
                 response => return self.count_merge(response),
             }
