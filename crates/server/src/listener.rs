@@ -26,6 +26,8 @@ use crate::tls::AcceptError;
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// How long to keep accepting connections after shutdown starts.
 const ACCEPT_GRACE: Duration = Duration::from_millis(50);
+/// How long shutdown waits for the backlog to empty. Without a limit, a steady stream of clients would prevent it.
+const MAX_CLOSE_DELAY: Duration = Duration::from_secs(2);
 /// How long to drain a refused client's input.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of bytes drained from a refused client.
@@ -117,6 +119,9 @@ where
     // The runtime of the next connection.
     let mut shard = None;
     loop {
+        if closes_at.is_some_and(|at| tokio::time::Instant::now() >= at + MAX_CLOSE_DELAY) {
+            return connections;
+        }
         // Keep accepting briefly after shutdown starts, so that clients that connect before the port closes
         // aren't reset.
         let grace_period = async {
@@ -151,6 +156,8 @@ where
         };
         let stream = match accepted {
             Ok(stream) => stream,
+            // For example, the shards of a failed node are gone, and can't take connections.
+            Err(_) if closes_at.is_some() => return connections,
             Err(error) => {
                 tracing::warn!(%error, "a connection could not be accepted");
                 tokio::time::sleep(ACCEPT_BACKOFF).await;

@@ -121,6 +121,28 @@ async fn shutdown_finishes_requests_and_stops_accepting() {
     api.server_task.await.expect("it ended").expect("it served");
 }
 
+/// The shards of a failed node are gone before its ports close, while health checks keep connecting.
+#[tokio::test]
+async fn shutdown_ends_although_connections_keep_failing() {
+    let shard =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let fake = Fake::new();
+    fake.runtime.get_or_init(|| shard.handle().clone());
+    shard.shutdown_background();
+    let mut api = Api::open(fake).await;
+    let _first = api.connect().await;
+    drop(api.stop.take());
+    let connect_until_refused = async {
+        while TcpStream::connect(api.address).await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_mins(1), connect_until_refused)
+        .await
+        .expect("the port closes");
+    api.server_task.await.expect("it ended").expect("it served");
+}
+
 #[tokio::test]
 async fn shutdown_does_not_wait_for_idle_connections() {
     let limits = ConnectionLimits { drain_timeout: Duration::from_mins(10), ..Default::default() };
