@@ -4,7 +4,7 @@
 //! environment, profile   variables, and the files in ~/.aws
 //! config, source         the store's address and options, and where credentials come from
 //! credentials            fetches and renews them
-//! client                 the library's HTTP client, with redirects and the store's own errors
+//! client, transport      the HTTP client, with redirects and the store's own errors
 //! error, retry           error classification and the retry policy
 //! ```
 
@@ -16,6 +16,7 @@ mod error;
 mod profile;
 mod retry;
 mod source;
+mod transport;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -55,13 +56,14 @@ impl S3 {
     ) -> Result<Self, Failure> {
         let config = Config::new(&Environment::from_process()?, &location, ca_file)?;
         let credentials: AwsCredentialProvider =
-            Arc::new(Credentials::new(config.source, &config.options)?);
+            Arc::new(Credentials::new(config.source, &config.options, &config.cas)?);
         let signer = Signer { credentials: Arc::clone(&credentials), region: config.region };
         // Without explicit credentials, `object_store` would query the instance metadata service.
         let builder = config.builder.with_credentials(credentials);
         let builder = builder.with_client_options(config.options);
         let builder = builder.with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() });
-        let client = builder.with_http_connector(Connector(Some(signer))).build();
+        let connector = Connector { cas: config.cas, signer: Some(signer) };
+        let client = builder.with_http_connector(connector).build();
         let client = client.map_err(|error| config::invalid_option(&error))?;
         let retries = Retries::new(config.timeout, notify);
         Ok(Self { client, location, has_proxy: config.has_proxy, retries })

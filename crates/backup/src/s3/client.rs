@@ -1,27 +1,32 @@
-//! Wraps `object_store`'s HTTP client, which would otherwise drop the signature on redirects and hide the
-//! details of error responses.
+//! The HTTP client for `object_store`. It signs redirected requests again, and keeps the details of error responses.
 
 use async_trait::async_trait;
 use futures_util::StreamExt;
-use http::header::{CONTENT_LENGTH, LOCATION};
-use http::{Method, Uri};
+use http::Uri;
+use http::header::LOCATION;
+use object_store::ClientOptions;
 use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
-    ReqwestConnector,
 };
-use object_store::{ClientOptions, PutPayload};
+use reqwest::Certificate;
 use url::Url;
 
 use super::environment::parse_url;
 use super::error::ErrorResponse;
+use super::transport::Transport;
 
 const MAX_REDIRECTS: usize = 5;
 const MAX_ERROR_BYTES: usize = 64 << 10;
 
-/// Creates HTTP clients. They follow redirects only if there is a signer.
+/// Creates HTTP clients.
 #[derive(Debug)]
-pub(super) struct Connector(pub(super) Option<Signer>);
+pub(super) struct Connector {
+    /// CAs to trust beside the system's.
+    pub(super) cas: Vec<Certificate>,
+    /// Without a signer, redirects aren't followed.
+    pub(super) signer: Option<Signer>,
+}
 
 /// Re-signs a redirected request, since the signature covers the URL.
 #[derive(Clone, Debug)]
@@ -32,27 +37,24 @@ pub(super) struct Signer {
 
 #[derive(Debug)]
 struct Service {
-    client: HttpClient,
+    transport: Transport,
     signer: Option<Signer>,
 }
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let connect = |options: &ClientOptions| ReqwestConnector::default().connect(options);
-        // Retry without system CAs, because `object_store` fails on a machine that has none, even for plain
-        // HTTP.
-        let client = connect(options)
-            .or_else(|_| connect(&options.clone().with_no_system_certificates(true)))?;
-        Ok(HttpClient::new(Service { client, signer: self.0.clone() }))
+        let transport = Transport::new(options, &self.cas)
+            .map_err(|source| object_store::Error::Generic { store: "S3", source })?;
+        Ok(HttpClient::new(Service { transport, signer: self.signer.clone() }))
     }
 }
 
 #[async_trait]
 impl HttpService for Service {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let (mut request, mut redirects) = (with_streaming_body(request), 0);
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let mut redirects = 0;
         loop {
-            let response = self.client.execute(request.clone()).await?;
+            let response = self.transport.send(request.clone()).await?;
             if response.status().is_success() {
                 return Ok(response);
             }
@@ -67,15 +69,6 @@ impl HttpService for Service {
             redirects += 1;
         }
     }
-}
-
-/// Converts the body to a stream, which stops the inner client from following redirects itself.
-fn with_streaming_body(mut request: HttpRequest) -> HttpRequest {
-    let Some(bytes) = request.body().as_bytes().cloned() else { return request };
-    if !matches!(*request.method(), Method::GET | Method::HEAD) {
-        request.headers_mut().insert(CONTENT_LENGTH, bytes.len().into());
-    }
-    request.map(|_| PutPayload::from(bytes).into())
 }
 
 /// The redirect target of a response, unless it downgrades from TLS to plain HTTP.

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::path::Path as Key;
-use object_store::{Certificate, ClientConfigKey, ClientOptions};
+use object_store::{ClientConfigKey, ClientOptions};
+use reqwest::Certificate;
 use stator_client::{Tls, credential_file, human};
 use stator_tool::failure::Failure;
 
@@ -69,6 +70,8 @@ pub(super) struct Config {
     /// The client builder, still without credentials and client options.
     pub(super) builder: AmazonS3Builder,
     pub(super) options: ClientOptions,
+    /// CAs to trust beside the system's.
+    pub(super) cas: Vec<Certificate>,
     pub(super) source: Source,
     pub(super) region: String,
     /// How long to wait for data from the store.
@@ -112,10 +115,9 @@ impl Config {
         let bundle = environment.get(&["AWS_CA_BUNDLE", "ca_bundle"]);
         let flag = ca_file
             .map(|file| Setting { name: "--cacert".to_owned(), value: file.display().to_string() });
+        let mut cas = Vec::new();
         for file in bundle.into_iter().chain(flag) {
-            options = load_certificates(&file)?
-                .into_iter()
-                .fold(options, ClientOptions::with_root_certificate);
+            cas.extend(load_certificates(&file)?);
         }
         if let Some(excluded) =
             environment.variable(&["AWS_PROXY_EXCLUDES", "NO_PROXY", "no_proxy"])
@@ -128,9 +130,8 @@ impl Config {
         }
         Ok(Self {
             builder,
-            // Disable `object_store`'s timeouts. They cover a whole request, so a large pack on a slow link
-            // would always time out.
-            options: options.with_timeout_disabled().with_read_timeout_disabled(),
+            options,
+            cas,
             source: Source::choose(environment, &region)?,
             region,
             timeout: duration(&["AWS_TIMEOUT", "AWS_READ_TIMEOUT"])?.unwrap_or(DEFAULT_TIMEOUT),
@@ -161,7 +162,7 @@ fn library_options(environment: &Environment) -> Result<(AmazonS3Builder, Client
     Ok((builder, options))
 }
 
-/// The error for an environment variable that `object_store` rejected.
+/// The error for an environment variable that the client rejected.
 pub(super) fn invalid_option(error: &object_store::Error) -> Failure {
     let cause = causes(error).last().map(ToString::to_string).unwrap_or_default();
     Failure::usage(format!("an option of the S3 client is invalid: {cause}"))
@@ -189,7 +190,7 @@ fn load_certificates(file: &Setting) -> Result<Vec<Certificate>, Failure> {
             .with_advice("name a file with the certificate of the store's CA, in PEM format")
     };
     let pem = credential_file::read_pem(&file.value).map_err(|error| invalid(&error))?;
-    // Validate the PEM first, since `object_store` accepts a file without any certificates.
+    // Validate the PEM first, since `reqwest` accepts a file without any certificates.
     Tls::of_authorities(pem.as_bytes()).map_err(|error| invalid(&error))?;
     Certificate::from_pem_bundle(pem.as_bytes()).map_err(|error| invalid(&error))
 }

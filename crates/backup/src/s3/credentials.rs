@@ -13,6 +13,7 @@ use http::{Method, Request};
 use object_store::aws::AwsCredential;
 use object_store::client::{HttpClient, HttpConnector};
 use object_store::{ClientOptions, CredentialProvider};
+use reqwest::Certificate;
 use stator_client::credential_file;
 use stator_tool::failure::Failure;
 use tokio::sync::Mutex;
@@ -41,15 +42,20 @@ struct Lease {
 }
 
 impl Credentials {
-    pub(super) fn new(source: Source, options: &ClientOptions) -> Result<Self, Failure> {
+    pub(super) fn new(
+        source: Source,
+        options: &ClientOptions,
+        cas: &[Certificate],
+    ) -> Result<Self, Failure> {
         let mut options = options.clone().with_allow_http(true);
         if !matches!(&source, Source::WebIdentity { sts, .. } if sts.scheme() == "https") {
-            // Local credentials must not pass through a proxy. `object_store` ignores the proxy environment
+            // Local credentials must not pass through a proxy. `reqwest` ignores the proxy environment
             // variables only if a proxy is set explicitly, so set a dummy proxy that excludes every host.
             options =
                 options.with_proxy_url("http://localhost").with_proxy_excludes("*,0.0.0.0/0,::/0");
         }
-        let client = Connector(None).connect(&options).map_err(|error| invalid_option(&error))?;
+        let connector = Connector { cas: cas.to_vec(), signer: None };
+        let client = connector.connect(&options).map_err(|error| invalid_option(&error))?;
         Ok(Self { source, client, cached: Mutex::default() })
     }
 
