@@ -172,7 +172,7 @@ impl Replica {
         self.recompute_dirty_leaves(store);
     }
 
-    fn invalidate_leaf(
+    pub(super) fn invalidate_leaf(
         &mut self,
         store_key: &StoreKey,
         partition: Partition,

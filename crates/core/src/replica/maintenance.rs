@@ -109,6 +109,10 @@ impl Replica {
             Ok((key, encoded)) => {
                 self.scrub.announce_bucket(&key, out);
                 let Some((_, leaf)) = self.trees.locate(&key) else { return };
+                // The row is readable again. The current tree has left it out, which is no drift.
+                if self.quarantine.contains(&row.store_key) {
+                    self.invalidate_leaf(&row.store_key, partition, leaf, out);
+                }
                 let bucket = self.trees.track_bucket(key.bucket());
                 let state = encoded.decode().ok();
                 tree.add(bucket, leaf, &key, &encoded, state.as_ref(), wall);

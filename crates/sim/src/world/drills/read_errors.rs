@@ -133,6 +133,21 @@ fn row_that_becomes_readable_again_returns_to_its_tree() {
     });
 }
 
+/// The rereads of a quarantined row become rarer than the scrub, so the scrub is the first to read it again.
+#[test]
+fn scrub_of_readable_quarantined_row_reports_no_drift() {
+    run_drill(1, 1, |drill| {
+        let key = key("default", "key");
+        drill.set(0, &key, "value", Expiry::Never);
+        drill.wait(5);
+        assert!(drill.world.nodes[0].disk.corrupt_key(key.store_key().as_bytes()));
+        drill.wait(10 * 60);
+        drill.world.nodes[0].disk.clear_damage();
+        drill.wait(20 * 60);
+        assert_eq!(drill.get(0, &key).as_deref(), Ok("value"));
+    });
+}
+
 #[test]
 fn passing_error_ends_quarantine_unless_the_row_was_overwritten() {
     run_drill_with(COLD, Release::Current, 1, 1, |drill| {
