@@ -1,7 +1,7 @@
 //! `stator cluster rescue` recovers every kind of object from a removed node.
 
 use crate::harness::{
-    Cluster, Node, Redis, Request, assert_success, json, stderr, version_to_commit, wait_until,
+    Cluster, Node, Redis, Request, assert_success, json, run, stderr, version_to_commit, wait_until,
 };
 
 /// Enough keys of each kind that the removed node owns some.
@@ -217,4 +217,31 @@ fn repeated_rescue_keeps_oversized_rows_deleted() {
     let stderr = stderr(&node.cli(&["cluster", "rescue", "--data", data]));
     assert_eq!(statuses(), [404; 2]);
     assert!(stderr.contains("may have deleted"), "{stderr}");
+}
+
+#[test]
+fn rescue_without_cluster_permission_can_be_repeated_safely() {
+    let cart = "/v1/kv/carts/alice";
+    let cluster = split_by_forced_recoveries(|index, node| {
+        if index == 1 {
+            assert_eq!(node.send(&Request::put(cart, "apple")).status, 204);
+        }
+    });
+    let (node, data) = (&cluster.nodes[0], cluster.nodes[1].data.to_str().expect("a plain path"));
+    let add_admin = ["user", "add", "root", "--token", "--grant", "all:*", "--grant", "cluster"];
+    let admin = assert_success(&node.cli(&add_admin));
+    let cli = |token: &str, line: &str| {
+        let mut command = node.cli_command(&line.split(' ').collect::<Vec<_>>());
+        command.env("STATOR_TOKEN", token.trim());
+        run(command)
+    };
+    let user = assert_success(&cli(&admin, "user add ann --token --grant all:* --grant monitor"));
+    let rescue = format!("cluster rescue --data {data}");
+    assert_success(&cli(&user, &format!("{rescue} --with-doubtful")));
+    assert_eq!(assert_success(&cli(&user, "get carts alice")).trim(), "apple");
+    assert_success(&cli(&user, "delete carts alice"));
+    for token in [&user, &admin] {
+        assert!(assert_success(&cli(token, &rescue)).contains("skipped: 1."));
+    }
+    assert!(!cli(&user, "get carts alice").status.success());
 }

@@ -11,9 +11,9 @@ use futures_util::{StreamExt, stream};
 use serde::Serialize;
 use stator_backup::restore::raise_versions;
 use stator_client::{
-    Client, ClientError, Conditions, Decided, Expiry, Fetched, ObjectName, ReplicaDocument,
-    RequestOptions, RescueRequest, RescueResponse, RingClient, RingOptions, StoredValue,
-    VersionDocument,
+    Client, ClientError, Conditions, Decided, EntryDocument, Expiry, Fetched, ObjectName,
+    ReplicaDocument, RequestOptions, RescueRequest, RescueResponse, RingClient, RingOptions,
+    StoredValue, VersionDocument,
 };
 use stator_core::object::{Cell, ConflictRule, ObjectKey, ObjectState, Sibling, Value};
 use stator_core::protocol::collect::CollectRound;
@@ -140,7 +140,7 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
                     totals.doubtful += counts.doubtful;
                     totals.known += u64::from(counts.restored + counts.doubtful == 0);
                     (counts.doubtful > 0)
-                        .then(|| "the cluster may have deleted it since".to_owned())
+                        .then(|| "the cluster may have deleted or replaced it since".to_owned())
                 }
                 Err(reason) => {
                     totals.failed += 1;
@@ -219,7 +219,6 @@ impl Rescue {
         if live.is_empty() {
             return self.put_fence(name, object.fence).await;
         }
-        let mut is_too_large = false;
         // The expiry of a typed value beside it must not reach the cluster's. Nor may a conflict rule that drops siblings.
         if !self.is_foreign
             && (history.is_last_write_wins || state.rule() != ConflictRule::LastWriteWins)
@@ -229,11 +228,7 @@ impl Rescue {
             match self.merge(object, state).await {
                 // The nodes are too old, the row is too large, or the user lacks the `cluster` permission.
                 Err(ClientError::Problem(problem))
-                    if matches!(problem.status, 400 | 403 | 404 | 413) =>
-                {
-                    // A row can fit into the body, and still exceed a request's memory (`typed-invalid`).
-                    is_too_large = problem.status == 413 || problem.slug == "typed-invalid";
-                }
+                    if matches!(problem.status, 400 | 403 | 404 | 413) => {}
                 response => return self.count_merge(response),
             }
         }
@@ -242,7 +237,7 @@ impl Rescue {
         let is_decided_strong = object.key.bucket().is_strong() && has_state;
         let replicas: Vec<_> = replicas.iter().map(summarize).collect::<Result<_, _>>()?;
         for (sibling, value) in live {
-            match classify_version(sibling, state.rule(), CollectRound(object.round), &replicas) {
+            match classify_version(sibling, state, CollectRound(object.round), &replicas) {
                 // A restore writes old values with new times.
                 VersionVerdict::Known
                     if self.is_foreign && !self.has_value(name, value).await? =>
@@ -260,9 +255,7 @@ impl Rescue {
                             .to_owned(),
                     );
                 }
-                VersionVerdict::Doubtful if !self.with_doubtful => counts.doubtful += 1,
-                // An earlier rescue may have written it under a new version, which a client has since replaced.
-                VersionVerdict::Restore if is_too_large && has_state && !self.with_doubtful => {
+                VersionVerdict::Doubtful if !self.with_doubtful => {
                     counts.doubtful += u64::from(!self.has_value(name, value).await?);
                 }
                 VersionVerdict::Doubtful | VersionVerdict::Restore => {
@@ -443,18 +436,21 @@ fn has_typed_value(object: &OfflineObject, state: &ObjectState, now: WallTime) -
 /// Parses a replica's report. Fails on any invalid entry, since ignoring one could resurrect deleted data.
 fn summarize(replica: &ReplicaDocument) -> Result<ReplicaSummary, String> {
     let invalid = |text: &str| format!("{} reported an invalid version: {text:?}", replica.name);
-    let (mut vector, mut last_written_at) = (VersionVector::new(), None);
+    let parse_dot = |EntryDocument { actor, counter }: &EntryDocument| {
+        actor.parse().map(|actor| Dot { actor, counter: *counter }).map_err(|_| invalid(actor))
+    };
+    let (mut vector, mut siblings, mut last_written_at) = (VersionVector::new(), Vec::new(), None);
     if let Some(state) = &replica.state {
         for entry in &state.vector {
-            let actor = entry.actor.parse().map_err(|_| invalid(&entry.actor))?;
-            vector.observe(Dot { actor, counter: entry.counter });
+            vector.observe(parse_dot(entry)?);
         }
-        for VersionDocument { written_at, .. } in &state.siblings {
+        for VersionDocument { dot, written_at, .. } in &state.siblings {
+            siblings.push(parse_dot(dot)?);
             let time = humantime::parse_rfc3339(written_at).map_err(|_| invalid(written_at))?;
             last_written_at = last_written_at.max(Some(wall_time(time)));
         }
     }
-    Ok(ReplicaSummary { round: CollectRound(replica.round), vector, last_written_at })
+    Ok(ReplicaSummary { round: CollectRound(replica.round), vector, siblings, last_written_at })
 }
 
 fn wall_time(time: SystemTime) -> WallTime {
@@ -472,7 +468,7 @@ fn report(totals: &Totals, json: bool) -> CommandResult {
         ))?;
         if totals.doubtful > 0 {
             output::line(&format!(
-                "skipped: {}. The cluster has no record of them, and may have deleted them since \
+                "skipped: {}. The cluster has no record of them, and may have deleted or replaced them since \
                  the node was removed. To restore them as well, add --with-doubtful",
                 totals.doubtful
             ))?;
@@ -524,6 +520,7 @@ mod tests {
         let expected = ReplicaSummary {
             round: CollectRound(4),
             vector: VersionVector::from_entries([(ActorId::new(0x1f), 3)]),
+            siblings: vec![Dot { actor: ActorId::new(0x1f), counter: 3 }; 2],
             last_written_at: Some(WallTime::from_millis(9_250)),
         };
         assert_eq!(summarize(&replica("000000000000001f", &times)), Ok(expected));

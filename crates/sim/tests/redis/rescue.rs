@@ -3,13 +3,17 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use stator_core::object::{Amount, Cell, Container, CounterStep, ObjectKey, Writer};
+use stator_core::object::{
+    Amount, Cell, Container, CounterStep, Metadata, ObjectKey, Value, Writer,
+};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::effect::Input;
 use stator_core::protocol::query::{Query, QueryId};
 use stator_core::protocol::request::{NewValue, Precedence};
 use stator_core::types::{Change, Edit};
-use stator_db::{Db, DoubtfulPolicy, RescueOutcome};
+use stator_db::{
+    Db, DoubtfulPolicy, ReplicaSummary, RescueOutcome, VersionVerdict, classify_version,
+};
 use stator_redis::Reply;
 
 use super::{MAX_VALUE_BYTES, SingleNode};
@@ -92,6 +96,32 @@ fn rescued_string_keeps_its_time() {
     }
     send(&pair.cluster, &["DEL k"]);
     assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), RescueOutcome::Known);
+}
+
+/// Older nodes can't merge a plain value, so a rescue beside them puts a copy with a new version.
+#[test]
+fn deleted_copy_of_earlier_rescue_stays_deleted() {
+    let (pair, cart) = (Pair::new(), ObjectKey::from_names("carts", "alice").expect("a name"));
+    let put = |node: &SingleNode, text: &'static str| {
+        let value = NewValue::Value(Value { bytes: text.into(), metadata: Metadata::default() });
+        run_now(db(node).put_row(cart.clone(), None, value, Precedence::Newest));
+    };
+    let read = |node: &SingleNode| run_now(db(node).get_row(cart.clone()));
+    let verdict = || {
+        let (row, current) = (read(&pair.removed), read(&pair.cluster));
+        let replica = ReplicaSummary::new(&current.state, current.round);
+        classify_version(&row.state.siblings()[0], &row.state, row.round, &[replica])
+    };
+    put(&pair.removed, "apple");
+    put(&pair.cluster, "pear");
+    assert_eq!(verdict(), VersionVerdict::Restore, "a concurrent write is no reason for doubt");
+    put(&pair.cluster, "apple");
+    run_now(db(&pair.cluster).delete(cart.clone(), read(&pair.cluster).context));
+    // The second rescue may put a copy again, or merge the row because the nodes have been upgraded.
+    assert_eq!(verdict(), VersionVerdict::Doubtful);
+    assert_eq!(pair.rescue(&cart, DoubtfulPolicy::Skip), RescueOutcome::Doubtful);
+    assert!(!read(&pair.cluster).state.has_values());
+    assert_eq!(pair.rescue(&cart, DoubtfulPolicy::Merge), RescueOutcome::Merged);
 }
 
 #[test]
