@@ -188,6 +188,16 @@ groups:
           reason: "Too few other owners have answered for them: they are down, or do not have the objects."
           action: "Restart the other owners of those partitions (`GET /v1/node`, set_aside)."
 
+      - alert: StatorPartitionsLost
+        expr: stator_partitions_lost > 0
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} serves partitions that all their owners had lost"
+          reason: "Requests work again, but acknowledged objects may be missing or outdated."
+          action: >-
+            Keep any store that was set aside, restore a backup from before the loss, and then run
+            `stator cluster acknowledge-loss`.
+
       - alert: StatorReplicasNotCounting
         expr: stator_replicas_not_counting > 0
         for: 30m

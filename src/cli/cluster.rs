@@ -149,6 +149,11 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         connection: Connection,
     },
+    /// Stop reporting the partitions that all owners had lost
+    ///
+    /// After such a loss, the status is `Degraded` and an alert fires. Run this once you have restored
+    /// a backup, or have decided to do without the data. It changes no object.
+    AcknowledgeLoss(Connection),
     /// Recover from the permanent loss of a majority of the members
     ///
     /// Removes every member that the node at --endpoint can't reach. Data that only those members

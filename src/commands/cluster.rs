@@ -1,5 +1,6 @@
 //! `stator cluster`: shows the cluster, and stages and commits membership changes.
 
+mod acknowledge_loss;
 mod inventory;
 mod legacy;
 mod machines;
@@ -81,6 +82,7 @@ pub(super) async fn run(command: ClusterCommand) -> CommandResult {
         ClusterCommand::Rescue { data, with_doubtful, connection } => {
             rescue::run(&data, with_doubtful, connection).await
         }
+        ClusterCommand::AcknowledgeLoss(connection) => acknowledge_loss::run(connection).await,
         // clap refuses the command without `--force`.
         ClusterCommand::Recover { force: _, give_up, connection } => {
             recover(&give_up, connection).await

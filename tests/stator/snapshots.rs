@@ -1,10 +1,12 @@
-//! Rolling a data directory back to a snapshot of a running node.
+//! Losing a store, or rolling a data directory back to a snapshot of a running node.
 
 use std::path::{Path, PathBuf};
 
 use walkdir::WalkDir;
 
-use crate::harness::{Cluster, Node, Request, assert_success, run, stator, stderr, wait_until};
+use crate::harness::{
+    Cluster, Node, Request, assert_success, run, stator, stderr, stdout, wait_until,
+};
 
 const CART: &str = "/v1/kv/carts/alice";
 const LOCK: &str = "/v1/kv/strong.locks/job";
@@ -137,5 +139,57 @@ fn tokens_increase_across_repeated_restores() {
         if copies.len() == 1 {
             copies.push(copy(&node.data, "after"));
         }
+    }
+}
+
+#[test]
+fn total_loss_degrades_cluster_until_acknowledged() {
+    let mut cluster = Cluster::with_founder_flags(2, &["--partitions", "8"]);
+    assert_eq!(cluster.converge("2m"), Ok(()));
+    for node in &mut cluster.nodes {
+        node.kill();
+        node.lose_store();
+    }
+    cluster.nodes.iter_mut().for_each(|node| node.start(&[]));
+    assert_eq!(cluster.converge("2m"), Ok(()));
+    let status = |node: &Node| stdout(&node.cli(&["cluster", "status"]));
+    for node in &cluster.nodes {
+        let loss = "Degraded: all owners had lost 8 of 8 partitions";
+        wait_until("the status reports the loss", || status(node).starts_with(loss).then_some(()));
+    }
+    let page = |path: &str| {
+        String::from_utf8_lossy(&cluster.nodes[0].send(&Request::get(path)).body).into_owned()
+    };
+    wait_until("the metrics and the console report it", || {
+        let has_metric = page("/metrics").contains("\nstator_partitions_lost 8");
+        (has_metric && page("/console/").contains("had lost 8 of 8")).then_some(())
+    });
+
+    cluster.nodes[1].kill();
+    let acknowledge = |node: &Node| node.cli(&["cluster", "acknowledge-loss"]);
+    let output = acknowledge(&cluster.nodes[0]);
+    assert!(!output.status.success() && stderr(&output).contains("n2"), "{}", stderr(&output));
+    cluster.nodes[1].start(&[]);
+    cluster.wait_ready();
+    assert!(assert_success(&acknowledge(&cluster.nodes[0])).contains("acknowledged: 8"));
+    wait_until("it is healthy", || status(&cluster.nodes[0]).starts_with("Healthy").then_some(()));
+}
+
+#[test]
+fn only_single_node_on_disk_reports_its_lost_store() {
+    for (engine, expected) in [("disk", "Degraded"), ("memory", "Healthy")] {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let mut node = Node::new(dir.path(), "n1").with_flags(&["--engine", engine]);
+        node.start(&["--init"]);
+        node.wait_ready();
+        node.kill();
+        if engine == "disk" {
+            node.lose_store();
+        }
+        node.start(&[]);
+        node.wait_ready();
+        wait_until(expected, || {
+            stdout(&node.cli(&["cluster", "status"])).starts_with(expected).then_some(())
+        });
     }
 }

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use http::Method;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use stator_core::protocol::effect::DiskLevel;
 
 use crate::error::ClientError;
@@ -124,6 +126,9 @@ pub struct NodeReport {
     /// The ids of the nodes with which it has exchanged no heartbeat for several seconds, in either direction.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub silent_peers: Vec<String>,
+    /// The partitions that all owners had lost, until an operator [acknowledges](Client::acknowledge_loss) that.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost_partitions: Vec<u32>,
     /// The node's disk space, or `None` if its store is in memory or its version doesn't report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskDocument>,
@@ -133,6 +138,19 @@ pub struct NodeReport {
     /// When the last complete backup ended, if the node knows of one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_backup_unix_ms: Option<u64>,
+}
+
+/// The loss that a node no longer reports.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct AcknowledgedLoss {
+    /// The node's label.
+    pub name: String,
+    /// The node's id.
+    pub id: String,
+    /// The partitions that all owners had lost.
+    pub partitions: Vec<u32>,
 }
 
 /// A node's status and disk space.
@@ -289,6 +307,12 @@ impl Client {
     /// Fetches this node's status, including its clock and disk health.
     pub async fn node_report(&self, detail: Detail) -> Result<NodeReport, ClientError> {
         self.fetch_json(detail.call()).await
+    }
+
+    /// Clears this node's [`NodeReport::lost_partitions`].
+    pub async fn acknowledge_loss(&self) -> Result<AcknowledgedLoss, ClientError> {
+        let path = "/v1/node/acknowledge-loss".to_owned();
+        self.fetch_json(self.admin_call(Method::POST, path, &json!({}))?).await
     }
 
     /// Fetches this node's status and disk space.

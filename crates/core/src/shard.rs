@@ -99,6 +99,8 @@ pub struct ShardConfig {
     pub boot: BootNumber,
     /// Whether the store survived since the node last ran.
     pub store: StoreCondition,
+    /// Whether the store is in memory, so that every restart loses it.
+    pub is_in_memory: bool,
     /// Limits on the hints that this shard stores.
     pub hint_limits: HintLimits,
     /// Capacity of the object cache, in bytes.
@@ -131,6 +133,7 @@ impl ShardConfig {
             sealer,
             boot: BootNumber(1),
             store: StoreCondition::Intact,
+            is_in_memory: false,
             hint_limits: HintLimits::default(),
             cache_bytes: 1 << 20,
             scrub_interval: Duration::from_hours(1),

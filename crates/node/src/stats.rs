@@ -231,7 +231,7 @@ impl Counters {
             Observation::TotalLoss(partitions) => tracing::error!(
                 partitions,
                 "all owners had lost these partitions, so objects may be missing: keep any store that was \
-                 set aside, and restore a backup"
+                 set aside, restore a backup, and then run `stator cluster acknowledge-loss`"
             ),
             Observation::HintStored { key, owner } => {
                 tracing::debug!(%key, owner = %name_of(*owner), "a hint was stored");

@@ -203,6 +203,7 @@ impl Node {
                 sealer: layout.sealer.clone(),
                 boot: BootNumber(self.boot),
                 store,
+                is_in_memory: false,
                 hint_limits: limits.hints,
                 cache_bytes: tuning.cache_bytes,
                 scrub_interval: tuning.scrub_interval,

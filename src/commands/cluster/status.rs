@@ -55,6 +55,11 @@ pub(super) async fn run(StatusArgs { watch, all, connection }: StatusArgs) -> Co
             });
             status.find_broken_links(&silent_peers.collect::<Vec<_>>());
         }
+        if let Some(status) = &mut availability {
+            status.count_lost_partitions(
+                survey.responses().map(|report| &report.lost_partitions[..]),
+            );
+        }
         let regions = client.regions().await.unwrap_or_default();
         let cancelled_version = client.cancelled_version().await.unwrap_or_default();
         let is_cancelling = availability.as_ref().is_some_and(|status| status.is_cancelling);

@@ -221,6 +221,15 @@ impl Assessment<'_> {
             && self.degraded.is_empty()
             && self.stuck_procedures().next().is_none()
             && self.broken_links().is_empty()
+            && self.total_loss().is_none()
+    }
+
+    /// Describes the partitions that all owners had lost, if there are any.
+    fn total_loss(&self) -> Option<String> {
+        let AvailabilityDocument { lost_partitions, partitions, .. } = self.availability?;
+        (*lost_partitions > 0).then(|| {
+            format!("all owners had lost {lost_partitions} of {partitions} partitions, so objects may be missing")
+        })
     }
 
     fn broken_links(&self) -> &[BrokenLinkDocument] {
@@ -303,6 +312,12 @@ impl Assessment<'_> {
             .stuck_procedures()
             .map(|(problem, action)| (problem.to_owned(), action.to_owned()))
             .unzip();
+        if let Some(loss) = self.total_loss() {
+            problems.push(loss);
+            let advice = "Keep any store that was set aside, restore a backup from before the loss, \
+                        and then run `stator cluster acknowledge-loss`";
+            actions.push(advice.to_owned());
+        }
         let mut down: Vec<&MemberReport<'_>> = self.down().collect();
         for region in self.unreachable_regions() {
             problems.push(format!("region {} can't be reached", region.name));

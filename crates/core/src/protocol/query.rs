@@ -15,6 +15,7 @@ use crate::protocol::message::Route;
 use crate::protocol::status::{NodeStatus, OwnCopy, ShardStatus};
 use crate::protocol::stored::PartialUsage;
 use crate::time::Deadline;
+use crate::token::Partition;
 
 /// Timeout for queries that need no sync. Only an overloaded or stalled shard exceeds it.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,6 +39,8 @@ pub enum Query {
     /// Raises the collection round of every partition, so that strong keys get versions above the given
     /// round.
     RaiseRounds(CollectRound),
+    /// Clears [`ShardStatus::lost_partitions`].
+    AcknowledgeLoss,
 }
 
 impl Query {
@@ -46,7 +49,9 @@ impl Query {
         match self {
             Self::OwnCopy(key) => Some(Route::Key(key)),
             Self::Copy(request) => Some(Route::Partition(request.partition)),
-            Self::Status | Self::Stored { .. } | Self::RaiseRounds(_) => None,
+            Self::Status | Self::Stored { .. } | Self::RaiseRounds(_) | Self::AcknowledgeLoss => {
+                None
+            }
         }
     }
 
@@ -54,7 +59,7 @@ impl Query {
     pub const fn timeout(&self) -> Duration {
         match self {
             Self::Status | Self::OwnCopy(_) | Self::Stored { .. } | Self::Copy(_) => READ_TIMEOUT,
-            Self::RaiseRounds(_) => Deadline::MAX_TIMEOUT,
+            Self::RaiseRounds(_) | Self::AcknowledgeLoss => Deadline::MAX_TIMEOUT,
         }
     }
 }
@@ -69,6 +74,8 @@ pub enum QueryResponse {
     Copy(Box<Copied>),
     /// The rounds are on disk.
     RaiseRounds,
+    /// The partitions that were reported as lost. Their records are gone from the disk.
+    AcknowledgeLoss(BTreeSet<Partition>),
 }
 
 /// The responses of a node's shards to one query. The default is empty, which represents a refused query.
@@ -110,6 +117,16 @@ impl QueryResponses {
             }
         }
         total
+    }
+
+    /// Aggregates the responses to [`Query::AcknowledgeLoss`]; `None` if a shard didn't respond.
+    pub fn into_acknowledged(self) -> Option<BTreeSet<Partition>> {
+        let is_complete = self.is_complete();
+        let shards = self.received.into_iter().filter_map(|response| match response {
+            QueryResponse::AcknowledgeLoss(partitions) => Some(partitions),
+            _ => None,
+        });
+        is_complete.then(|| shards.flatten().collect())
     }
 
     /// The response to [`Query::OwnCopy`]; `None` if the node has no ring or was too busy.

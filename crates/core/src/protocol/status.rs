@@ -20,6 +20,8 @@ pub struct ShardStatus {
     /// For each partition, the other owners that may be missing writes: those that are unreachable, or have
     /// not completed an exchange with this node since they returned.
     pub lagging_owners: BTreeMap<Partition, BTreeSet<NodeId>>,
+    /// The partitions that all owners had lost, until an operator acknowledges that (rule 19, lost data).
+    pub lost_partitions: BTreeSet<Partition>,
     /// The replication to each other region.
     pub regions: BTreeMap<RegionId, RegionStatus>,
     /// The hints stored on this shard, by owner.
@@ -48,6 +50,7 @@ impl ShardStatus {
     pub fn merge(&mut self, other: Self) {
         self.partitions.extend(other.partitions);
         self.lagging_owners.extend(other.lagging_owners);
+        self.lost_partitions.extend(other.lost_partitions);
         for (region, status) in other.regions {
             self.regions.entry(region).or_default().merge(status);
         }

@@ -12,6 +12,8 @@
 //! an owner that kept its store, and wait for each other forever. To prevent this, the first owner records
 //! the others on disk and keeps reporting the total loss to each until it is readable too. The report
 //! includes the boot at which the recipient detected its loss, so it can't be applied to a later loss.
+//!
+//! Reads can't show a total loss, so each owner also keeps a record of it until an operator acknowledges it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,6 +33,7 @@ use crate::token::Partition;
 
 const PREFIX: &[u8] = b"unsettled/";
 const SHARED_LOSS_PREFIX: &[u8] = b"lost-with/";
+const TOTAL_LOSS_PREFIX: &[u8] = b"total-loss/";
 /// The node lost its data for the partition. The shard appends the boot at which it detected the loss.
 const LOST: &[u8] = &[1];
 /// The partition was assigned to this node by a ring change. Nothing was lost.
@@ -43,6 +46,10 @@ pub struct ReadablePartitions {
     unreadable: BTreeMap<Partition, Recovery>,
     /// The other owners of each partition that suffered a total loss.
     shared_losses: BTreeMap<(Partition, NodeId), SharedLoss>,
+    /// Partitions that became readable although all owners had lost them, until an operator acknowledges that.
+    total_losses: BTreeSet<Partition>,
+    /// Whether the store is in memory. A sole owner then expects to start empty, and reports no loss.
+    pub is_in_memory: bool,
     /// The earliest start time for an exchange to count towards recovery.
     pub recovery_starts_at: Instant,
 }
@@ -139,7 +146,7 @@ impl ReadablePartitions {
     ) -> Result<(), StoreError> {
         for row in store.scan(Keyspace::Meta, &KeyRange::for_prefix(PREFIX), usize::MAX)? {
             if let Some(partition) =
-                parse_row_key(&row.key).filter(|partition| is_local(*partition))
+                parse_partition_key(PREFIX, &row.key).filter(|partition| is_local(*partition))
             {
                 let value = row.value.unwrap_or_default();
                 let (is_incoming, lost_at) = (value == INCOMING, parse_lost_value(&value));
@@ -158,6 +165,11 @@ impl ReadablePartitions {
             self.shared_losses
                 .extend(key.zip(lost_at.map(|lost_at| SharedLoss { lost_at, is_readable: false })));
         }
+        let rows =
+            store.scan(Keyspace::Meta, &KeyRange::for_prefix(TOTAL_LOSS_PREFIX), usize::MAX)?;
+        let partitions =
+            rows.iter().filter_map(|row| parse_partition_key(TOTAL_LOSS_PREFIX, &row.key));
+        self.total_losses.extend(partitions.filter(|partition| is_local(*partition)));
         Ok(())
     }
 
@@ -242,6 +254,19 @@ impl ReadablePartitions {
     /// The partitions that are not readable yet.
     pub fn unreadable(&self) -> impl Iterator<Item = Partition> {
         self.unreadable.keys().copied()
+    }
+
+    /// The partitions that all owners had lost, unless an operator has acknowledged that.
+    pub const fn total_losses(&self) -> &BTreeSet<Partition> {
+        &self.total_losses
+    }
+
+    /// Forgets the total losses, and returns their partitions.
+    pub fn acknowledge_losses(&mut self, batch: &mut Batch) -> BTreeSet<Partition> {
+        for &partition in &self.total_losses {
+            batch.delete(Keyspace::Meta, total_loss_key(partition));
+        }
+        std::mem::take(&mut self.total_losses)
     }
 
     /// Whether a partition must still be compared with this owner.
@@ -361,8 +386,13 @@ impl ReadablePartitions {
             let recovery = self.unreadable.remove(&partition).expect("it was just found");
             let read_ring = view.placement(ring, partition, None).read_ring;
             let is_total_loss = !recovery.covers_region_and_half(view, read_ring, partition);
-            let has_no_source = recovery.synced_with.is_empty() && !recovery.lost.is_empty();
-            total_losses += usize::from(recovery.is_total_loss || has_no_source);
+            let expects_data =
+                !recovery.lost.is_empty() || !(recovery.is_incoming || self.is_in_memory);
+            if recovery.is_total_loss || expects_data && recovery.synced_with.is_empty() {
+                total_losses += 1;
+                self.total_losses.insert(partition);
+                batch.put(Keyspace::Meta, total_loss_key(partition), Bytes::from_static(LOST));
+            }
             let Recovery { lost, synced_with, .. } = recovery;
             for (owner, PeerLoss { lost_at, .. }) in
                 lost.into_iter().filter(|(owner, _)| is_total_loss && !synced_with.contains(owner))
@@ -450,8 +480,12 @@ fn row_key(partition: Partition) -> Bytes {
     [PREFIX, &partition.get().to_be_bytes()].concat().into()
 }
 
-fn parse_row_key(row: &Bytes) -> Option<Partition> {
-    row.strip_prefix(PREFIX)?.try_get_u32().ok().map(Partition::new)
+fn total_loss_key(partition: Partition) -> Bytes {
+    [TOTAL_LOSS_PREFIX, &partition.get().to_be_bytes()].concat().into()
+}
+
+fn parse_partition_key(prefix: &[u8], row: &Bytes) -> Option<Partition> {
+    row.strip_prefix(prefix)?.try_get_u32().ok().map(Partition::new)
 }
 
 fn lost_value(boot: BootNumber) -> Bytes {

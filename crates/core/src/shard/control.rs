@@ -72,6 +72,7 @@ impl Shard {
     fn recover(&mut self, env: &mut Env<'_>) {
         let cx = &mut self.shared.context(env);
         let is_local = |partition| cx.slot.owns(partition);
+        cx.readable.is_in_memory = self.config.is_in_memory;
         let is_loaded = cx.readable.load(cx.now.instant, is_local, cx.store).is_ok()
             && cx.replica.rounds.load(is_local, cx.store).is_ok()
             && self.strong.load(cx.store).is_ok();

@@ -13,6 +13,7 @@ use crate::protocol::query::{Query, QueryId, QueryResponse};
 use crate::protocol::status::{
     BackgroundCounts, LastComparison, OwnCopy, PartitionStatus, RegionStatus, ShardStatus,
 };
+use crate::protocol::store::Batch;
 use crate::protocol::stored::{BucketPart, PartialUsage};
 use crate::quorum::QuorumSettings;
 use crate::repair::exchange::{is_initiator, pairs};
@@ -44,6 +45,18 @@ impl Shard {
                     &mut self.shared.replica.commits,
                     env.out,
                 ) {
+                    return self
+                        .query_responses
+                        .push(ticket, Effect::QueryResponse { id, response });
+                }
+                response
+            }
+            Query::AcknowledgeLoss => {
+                let mut batch = Batch::new();
+                let partitions = self.shared.readable.acknowledge_losses(&mut batch);
+                let response = QueryResponse::AcknowledgeLoss(partitions);
+                if !batch.is_empty() {
+                    let ticket = self.shared.replica.commits.write(batch, env.out);
                     return self
                         .query_responses
                         .push(ticket, Effect::QueryResponse { id, response });
@@ -129,6 +142,7 @@ impl Shard {
         ShardStatus {
             partitions: partitions.collect(),
             lagging_owners: lagging.collect(),
+            lost_partitions: self.shared.readable.total_losses().clone(),
             regions: self.other_regions(),
             hints: self.shared.hints.index.by_owner(),
             counting_hints: !self.handoff.is_counted(),

@@ -46,6 +46,7 @@ impl Setup {
             sealer,
             boot: parts.me.boot,
             store: parts.store_condition,
+            is_in_memory: parts.config.engine == crate::Engine::Memory,
             hint_limits: node.hint_limits,
             cache_bytes: node.cache_bytes / u64::from(parts.me.shards),
             scrub_interval: node.scrub_interval,

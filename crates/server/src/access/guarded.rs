@@ -313,9 +313,12 @@ impl GuardedBackend {
     }
 
     pub(crate) fn audit_prefix_delete(&self, bucket: &BucketName, prefix: &[u8]) {
+        self.audit_change(&format!("delete prefix {bucket}/{}", prefix.escape_ascii()));
+    }
+
+    pub(crate) fn audit_change(&self, action: &str) {
         if let Some(audit) = self.control.audit() {
-            let action = format!("delete prefix {bucket}/{}", prefix.escape_ascii());
-            audit.log_change(&self.caller.load(), self.client_ip, &action, None);
+            audit.log_change(&self.caller.load(), self.client_ip, action, None);
         }
     }
 
@@ -379,7 +382,9 @@ const fn query_permission(query: &Query) -> Option<(Permission, Resource<'_>)> {
         Query::Status | Query::Stored { .. } => None,
         Query::OwnCopy(key) => Some((Permission::Read, Resource::Key(key))),
         Query::Copy(_) => Some((Permission::Backup, Resource::Cluster)),
-        Query::RaiseRounds(_) => Some((Permission::Cluster, Resource::Cluster)),
+        Query::RaiseRounds(_) | Query::AcknowledgeLoss => {
+            Some((Permission::Cluster, Resource::Cluster))
+        }
     }
 }
 

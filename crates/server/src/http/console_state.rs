@@ -5,11 +5,10 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
 use stator_client::{
-    AvailabilityDocument, Client, ClusterDocument, DiskDocument, Endpoint, HistoryDocument,
-    InvalidEndpoint, NodeDocument, StalenessDocument,
+    AvailabilityDocument, Client, ClusterDocument, Endpoint, HistoryDocument, InvalidEndpoint,
+    StalenessDocument,
 };
 use stator_core::membership::admin::MemberStatus;
-use stator_core::time::WallTime;
 use tokio::sync::watch;
 
 use crate::tls::Tls;
@@ -60,12 +59,8 @@ pub(super) struct SurveyEntry {
 
 /// A node's own report.
 pub(super) struct NodeReport {
-    pub(super) node: NodeDocument,
-    /// `None` if the node uses an in-memory store or is too old to report disk space.
-    pub(super) disk: Option<DiskDocument>,
-    pub(super) silent_peers: Vec<String>,
+    pub(super) status: stator_client::NodeReport,
     pub(super) history: HistoryDocument,
-    pub(super) last_backup: Option<WallTime>,
     /// `None` if the estimate timed out or the node is too old to provide one.
     pub(super) staleness: Option<StalenessDocument>,
 }

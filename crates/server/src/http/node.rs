@@ -10,11 +10,12 @@ use futures_util::{StreamExt, stream};
 use http::{Method, StatusCode};
 use serde::Serialize;
 use stator_client::{
-    Detail, DiskDocument, HintsDocument, MemberDocument, NodeDocument, NodeReport,
-    PartitionDocument, SinceStartDocument, UnderReplicatedDocument,
+    AcknowledgedLoss, Detail, DiskDocument, HintsDocument, MemberDocument, NodeDocument,
+    NodeReport, PartitionDocument, SinceStartDocument, UnderReplicatedDocument,
 };
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminRequest, AdminResponse, ClusterStatus, MemberStatus};
+use stator_core::protocol::query::Query;
 use stator_core::protocol::status::{
     BackgroundCounts, NodeStatus, PartitionStatus, ScrubStats, ShardStatus,
 };
@@ -68,6 +69,7 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
             clock_offset_ms,
             lagging_clocks,
             silent_peers: silent_peers(&api).await,
+            lost_partitions: lost_partitions(&status),
             disk_stalled,
             disk: disk(&api),
             data_format: api.backend.view().format.0,
@@ -75,6 +77,44 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
             partitions,
         },
     ))
+}
+
+/// `POST /v1/node/acknowledge-loss`.
+pub(super) async fn acknowledge_loss(api: SharedApi, request: Request) -> HandlerResult {
+    if request.method() != Method::POST {
+        return Err(Problem::method_not_allowed(request.method(), "POST"));
+    }
+    QueryParams::parse(Target::from_request(&request).query, &[])?;
+    let Some(partitions) = api.backend.query(Query::AcknowledgeLoss).await.into_acknowledged()
+    else {
+        let detail = "the node is not ready, or its disk is slow: try again shortly";
+        return Err(Problem::new(kind::OVERLOADED, detail));
+    };
+    if !partitions.is_empty() {
+        let action = format!("acknowledge the loss of {} partitions", partitions.len());
+        api.client.audit_change(&action);
+        tracing::info!(partitions = partitions.len(), "an operator has acknowledged a loss");
+    }
+    let mut response = AcknowledgedLoss::default();
+    (response.name, response.id) = (api.backend.name().to_owned(), api.backend.me().to_string());
+    response.partitions = partitions.into_iter().map(Partition::get).collect();
+    Ok(json::response(StatusCode::OK, &response))
+}
+
+/// Builds this node's report for a survey of the cluster.
+pub(super) async fn own_report(api: &ApiState) -> NodeReport {
+    let (status, stats) = (api.backend.inspect().await, api.backend.stats());
+    let mut report = NodeReport::default();
+    report.node = document(api, &status, ListPartitions::No);
+    report.silent_peers = silent_peers(api).await;
+    report.lost_partitions = lost_partitions(&status);
+    (report.disk, report.disk_stalled) = (disk(api), stats.is_disk_stalled);
+    report.last_backup_unix_ms = stats.last_backup.map(WallTime::as_millis);
+    report
+}
+
+fn lost_partitions(status: &NodeStatus) -> Vec<u32> {
+    status.total.lost_partitions.iter().map(|partition| partition.get()).collect()
 }
 
 /// Builds this node's status report.
@@ -87,11 +127,7 @@ pub(super) async fn report(api: &ApiState, list_partitions: ListPartitions) -> N
 pub(super) async fn survey(api: &ApiState, cluster: &ClusterStatus) -> Vec<Option<NodeReport>> {
     let query = async |member: MemberStatus| {
         if member.id == api.backend.me() {
-            let mut own = NodeReport::default();
-            own.node = report(api, ListPartitions::No).await;
-            own.silent_peers = silent_peers(api).await;
-            (own.disk, own.disk_stalled) = (disk(api), api.backend.stats().is_disk_stalled);
-            return Some(own);
+            return Some(own_report(api).await);
         }
         let call = peer::call(api, &member, PeerScope::Status, async |client| {
             client.node_report(Detail::Sums).await.map(|report| (report.node.id.clone(), report))
@@ -143,6 +179,8 @@ pub(super) struct Document {
     lagging_clocks: Vec<String>,
     /// The ids of the nodes with which it has exchanged no heartbeat for several seconds.
     silent_peers: Vec<String>,
+    /// The partitions that all owners had lost, until an operator acknowledges that.
+    lost_partitions: Vec<u32>,
     /// Whether its disk has not answered for several seconds.
     disk_stalled: bool,
     /// The file system of its store; missing if the store is in memory.

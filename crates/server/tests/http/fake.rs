@@ -203,6 +203,10 @@ impl Backend for Fake {
             Query::OwnCopy(_) => {
                 single(Some(QueryResponse::OwnCopy(self.own_copy.lock().clone().map(Box::new))))
             }
+            Query::AcknowledgeLoss => {
+                let partitions = std::mem::take(&mut self.status.lock().total.lost_partitions);
+                single(Some(QueryResponse::AcknowledgeLoss(partitions)))
+            }
             Query::Copy(_) | Query::RaiseRounds(_) => single(None),
         };
         Box::pin(std::future::ready(responses))

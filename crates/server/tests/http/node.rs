@@ -78,6 +78,7 @@ async fn node_reports_hints_and_replica_status() {
     assert_eq!(fields.remove("clock_offset_ms"), Some(json!(0)));
     assert_eq!(fields.remove("lagging_clocks"), Some(json!([])));
     assert_eq!(fields.remove("silent_peers"), Some(json!([])));
+    assert_eq!(fields.remove("lost_partitions"), Some(json!([])));
     assert_eq!((&counters["exchanges"], &counters["read_repairs"]), (&json!(7), &json!(2)));
     let mut expected = json!({
         "name": "n1", "id": "00000000000000a1", "removed": false, "ring_version": 1, "ring_partitions": 4,

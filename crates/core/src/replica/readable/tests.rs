@@ -58,7 +58,7 @@ fn one_intact_owner_does_not_cover_two_losses() {
 
 #[test]
 fn row_key_round_trips() {
-    assert_eq!(parse_row_key(&row_key(PARTITION)), Some(PARTITION));
-    assert_eq!(parse_row_key(&Bytes::from_static(b"unsettled/")), None);
-    assert_eq!(parse_row_key(&Bytes::from_static(b"owner")), None);
+    assert_eq!(parse_partition_key(PREFIX, &row_key(PARTITION)), Some(PARTITION));
+    assert_eq!(parse_partition_key(PREFIX, &Bytes::from_static(b"unsettled/")), None);
+    assert_eq!(parse_partition_key(PREFIX, &Bytes::from_static(b"owner")), None);
 }

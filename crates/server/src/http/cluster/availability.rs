@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use stator_client::{AvailabilityDocument, NodeDocument};
+use stator_client::{AvailabilityDocument, NodeDocument, NodeReport};
 use stator_core::coordinator::availability::Availability;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{ClusterStatus, MemberState, MemberStatus};
@@ -15,8 +15,8 @@ use crate::http::api_state::ApiState;
 use crate::http::{node, path};
 use crate::regions;
 
-/// A member, with its own report and the ids of its silent peers if it could be queried.
-type MemberReport<'a> = (&'a MemberStatus, Option<(&'a NodeDocument, &'a [String])>);
+/// A member, with its own report if it could be queried.
+type MemberReport<'a> = (&'a MemberStatus, Option<&'a NodeReport>);
 
 /// Queries the members. One that is up but can't be queried is assumed to be intact.
 pub(super) async fn survey(
@@ -24,14 +24,12 @@ pub(super) async fn survey(
     cluster: &ClusterStatus,
 ) -> Option<AvailabilityDocument> {
     let reports = node::survey(api, cluster).await;
-    let reports = reports
-        .iter()
-        .map(|report| report.as_ref().map(|report| (&report.node, &report.silent_peers[..])));
+    let reports = reports.iter().map(Option::as_ref);
     document(&api.backend.view(), &cluster.members.iter().zip(reports).collect::<Vec<_>>())
 }
 
 fn silent_peers<'a>((_, report): &MemberReport<'a>) -> &'a [String] {
-    report.map_or(&[], |(_, silent)| silent)
+    report.map_or(&[], |report| &report.silent_peers)
 }
 
 /// The replicas that a node reports as being refilled.
@@ -52,8 +50,8 @@ pub(in crate::http) fn document(
 ) -> Option<AvailabilityDocument> {
     let ring = view.ring.as_deref()?;
     let (mut unreadable, mut full) = (BTreeSet::new(), BTreeSet::new());
-    for (id, (report, _)) in
-        members.iter().filter_map(|&(member, report)| Some((member.id, report?)))
+    for (id, report) in
+        members.iter().filter_map(|&(member, report)| Some((member.id, &report?.node)))
     {
         full.extend(report.disk_reserved.then_some(id));
         unreadable.extend(unreadable_replicas(id, report));
@@ -127,6 +125,9 @@ pub(in crate::http) fn document(
         members.iter().map(|(member, _)| status::member(member, None)).collect();
     document.find_broken_links(
         &documents.iter().zip(members.iter().map(silent_peers)).collect::<Vec<_>>(),
+    );
+    document.count_lost_partitions(
+        members.iter().filter_map(|&(_, report)| Some(&report?.lost_partitions[..])),
     );
     let unqueried =
         running().filter(|(_, report)| report.is_none()).take(AvailabilityDocument::MAX_NAMED);

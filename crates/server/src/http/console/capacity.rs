@@ -23,11 +23,13 @@ pub(super) struct Disks<'a> {
 impl<'a> Disks<'a> {
     pub(super) fn from_nodes(nodes: &[&'a SurveyEntry]) -> Self {
         let reports = || nodes.iter().filter_map(|&node| Some((node, node.report.as_ref().ok()?)));
-        let disks = || reports().filter_map(|(node, report)| Some((node, report.disk?)));
+        let disks = || reports().filter_map(|(node, report)| Some((node, report.status.disk?)));
         let usage =
             |disk: DiskDocument| 1.0 - disk.free_bytes as f64 / disk.size_bytes.max(1) as f64;
         Self {
-            used: reports().map(|(_, report)| report.node.disk_bytes).reduce(u64::saturating_add),
+            used: reports()
+                .map(|(_, report)| report.status.node.disk_bytes)
+                .reduce(u64::saturating_add),
             free: disks().map(|(_, disk)| disk.free_bytes).reduce(u64::saturating_add),
             fullest: disks()
                 .map(|(node, disk)| (node, usage(disk)))

@@ -24,7 +24,7 @@ const LOW_DISK_RATIO: f64 = 0.15;
 impl Survey {
     fn reports(&self) -> impl Iterator<Item = Result<&NodeDocument, &str>> {
         self.nodes.iter().map(|node| match &node.report {
-            Ok(report) => Ok(&report.node),
+            Ok(report) => Ok(&report.status.node),
             Err(cause) => Err(cause.as_str()),
         })
     }
@@ -54,7 +54,7 @@ impl Survey {
 impl SurveyEntry {
     /// Whether the alert `StatorDiskLow` applies to the node.
     pub(super) fn is_low_on_disk(&self) -> bool {
-        let disk = self.report.as_ref().ok().and_then(|report| report.disk);
+        let disk = self.report.as_ref().ok().and_then(|report| report.status.disk);
         disk.is_some_and(|disk| {
             (disk.free_bytes.saturating_sub(disk.reserve_bytes) as f64)
                 < LOW_DISK_RATIO * disk.size_bytes as f64
@@ -65,7 +65,7 @@ impl SurveyEntry {
 /// Renders the health banner at the top of the overview.
 pub(super) fn banner(survey: &Survey) -> Markup {
     let is_open = |node: &&SurveyEntry| {
-        node.report.as_ref().is_ok_and(|report| !report.node.open_to_all.is_empty())
+        node.report.as_ref().is_ok_and(|report| !report.status.node.open_to_all.is_empty())
     };
     let open_nodes: Vec<&str> =
         survey.nodes.iter().filter(is_open).map(|node| &*node.member.name).collect();

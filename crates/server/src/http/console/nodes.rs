@@ -133,7 +133,7 @@ fn suspicion(api: &ApiState, member: &MemberStatus) -> Markup {
 
 /// Renders a node's own report.
 fn report_rows(report: &NodeReport, pending_hints: &Markup) -> Markup {
-    let node = &report.node;
+    let node = &report.status.node;
     let seconds = report.history.step_seconds.max(1) as f64;
     let rate = |step: &StepDocument| steps::requests(step) as f64 / seconds;
     let rates: Vec<f64> = report.history.steps.iter().map(rate).collect();
@@ -148,7 +148,7 @@ fn report_rows(report: &NodeReport, pending_hints: &Markup) -> Markup {
             (plot::sparkline(&rates, steps::STEPS,y_max, "requests/s", None))
         }
         dt { "holds" }
-        dd { (format::bytes(node.disk_bytes)) " on disk, " @if let Some(disk) = report.disk { (format::bytes(disk.free_bytes)) " free, " } (node.replicas) " partition replicas" (warnings(node)) }
+        dd { (format::bytes(node.disk_bytes)) " on disk, " @if let Some(disk) = report.status.disk { (format::bytes(disk.free_bytes)) " free, " } (node.replicas) " partition replicas" (warnings(node)) }
         dt { "hints it keeps" }
         dd {
             @if node.hints.is_empty() { "none" @if node.counting_hints { " (still counting)" } }
@@ -184,7 +184,7 @@ fn hints_for(survey: &Survey, member: &MemberStatus) -> Markup {
         .iter()
         .filter_map(|holder| Some((&holder.member.name, holder.report.as_ref().ok()?)))
         .filter_map(|(name, report)| {
-            let hints = report.node.hints.iter().find(|hints| hints.id == id)?;
+            let hints = report.status.node.hints.iter().find(|hints| hints.id == id)?;
             Some((name.as_str(), hints))
         })
         .collect();

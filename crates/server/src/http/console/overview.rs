@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use maud::{Markup, html};
 use stator_client::StepDocument;
+use stator_core::time::WallTime;
 
 use super::capacity::{self, Disks};
 use super::content::Content;
@@ -46,8 +47,9 @@ fn headline(stats: &[(String, &str)]) -> Markup {
 
 fn disk_space(survey: &Survey, nodes: &[&SurveyEntry]) -> Markup {
     let disks = Disks::from_nodes(nodes);
-    let last_backup = nodes.iter().filter_map(|node| node.report.as_ref().ok()?.last_backup).max();
-    let backup_age = last_backup.map(|time| {
+    let last_backup =
+        nodes.iter().filter_map(|node| node.report.as_ref().ok()?.status.last_backup_unix_ms).max();
+    let backup_age = last_backup.map(WallTime::from_millis).map(|time| {
         Duration::from_millis(clock::now().as_millis().saturating_sub(time.as_millis()))
     });
     html! {

@@ -14,7 +14,6 @@ use stator_core::membership::admin::{
     AdminRequest, AdminResponse, ClusterStatus, MemberState, MemberStatus,
 };
 use stator_core::object::ObjectKey;
-use stator_core::time::WallTime;
 use tokio::time::{Instant, timeout_at};
 
 use crate::access::PeerScope;
@@ -69,7 +68,7 @@ pub(super) async fn all(api: &ApiState) -> Result<Arc<Survey>, Problem> {
     });
     let nodes: Vec<SurveyEntry> = requests.buffered(MAX_CONCURRENCY).collect().await;
     let reports = nodes.iter().map(|SurveyEntry { member, report }| {
-        (member, report.as_ref().ok().map(|report| (&report.node, &report.silent_peers[..])))
+        (member, report.as_ref().ok().map(|report| &report.status))
     });
     let availability = availability::document(&api.backend.view(), &reports.collect::<Vec<_>>());
     let survey =
@@ -91,37 +90,18 @@ async fn departing(api: &ApiState, members: &[MemberStatus]) -> Vec<String> {
 
 async fn fetch_report(api: &ApiState, member: &MemberStatus) -> Result<NodeReport, String> {
     if member.id == api.backend.me() {
-        let node = node::report(api, node::ListPartitions::No).await;
+        let status = node::own_report(api).await;
         let staleness = Some(Arc::unwrap_or_clone(staleness::report(api).await));
-        return Ok(NodeReport {
-            node,
-            disk: node::disk(api),
-            silent_peers: node::silent_peers(api).await,
-            history: node::history::report(api),
-            last_backup: api.backend.stats().last_backup,
-            staleness,
-        });
+        return Ok(NodeReport { status, history: node::history::report(api), staleness });
     }
     call(api, member, PeerScope::Status, async |client| {
         let deadline = Instant::now() + STALENESS_TIMEOUT;
-        let (
-            stator_client::NodeReport { node, disk, silent_peers, last_backup_unix_ms, .. },
-            history,
-        ) = tokio::try_join!(client.node_report(Detail::Sums), client.history())?;
+        let (status, history) =
+            tokio::try_join!(client.node_report(Detail::Sums), client.history())?;
         let query = StalenessQuery::default();
         let staleness =
             timeout_at(deadline, client.staleness(&query)).await.ok().and_then(Result::ok);
-        Ok((
-            node.id.clone(),
-            NodeReport {
-                node,
-                disk,
-                silent_peers,
-                history,
-                last_backup: last_backup_unix_ms.map(WallTime::from_millis),
-                staleness,
-            },
-        ))
+        Ok((status.node.id.clone(), NodeReport { status, history, staleness }))
     })
     .await
 }

@@ -77,6 +77,11 @@ fn hints(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result 
          and age of hints are too low.",
         flag(totals.counting_hints),
     )?;
+    page.gauge(
+        "stator_partitions_lost",
+        "Partitions that all owners had lost, until `stator cluster acknowledge-loss`.",
+        totals.lost_partitions.len() as f64,
+    )?;
     let counts = &totals.background;
     page.counter("stator_hints_stored", "Hints accepted.", counts.hints_stored)?;
     page.counter(

@@ -21,8 +21,8 @@ mod users;
 use serde::Serialize;
 use serde_json::ser::{PrettyFormatter, Serializer};
 use stator_client::{
-    HistoryDocument, ReplicaDocument, RescueResponse, StoredBucketsDocument, StoredLevelDocument,
-    StoredPartReport, UserChanges, UserDocument, UsersDocument,
+    AcknowledgedLoss, HistoryDocument, ReplicaDocument, RescueResponse, StoredBucketsDocument,
+    StoredLevelDocument, StoredPartReport, UserChanges, UserDocument, UsersDocument,
 };
 use utoipa::ToSchema;
 use utoipa::openapi::path::Paths;
@@ -59,6 +59,7 @@ pub(in crate::http) fn path_items() -> PathItems {
         cluster::top(),
         cluster::staleness(),
         node::node(),
+        node::acknowledge_loss(),
         node::history(),
         stored::part(),
         objects::replica(),
@@ -134,6 +135,7 @@ fn components() -> ComponentsBuilder {
     schemas.add::<problem::Document>();
     schemas.add::<top::Document>();
     schemas.add::<RescueResponse>();
+    schemas.add::<AcknowledgedLoss>();
     schemas.add::<UserChanges>();
     schemas.add_required::<HistoryDocument>();
     schemas.add_required::<crate::http::locate::Document>();

@@ -6,12 +6,16 @@ use std::time::Duration;
 use stator_core::membership::admin::AdminRequest;
 use stator_core::object::WriteId;
 use stator_core::protocol::collect::CollectRound;
+use stator_core::protocol::effect::Input;
+use stator_core::protocol::query::{Query, QueryId};
 use stator_core::protocol::request::StrongOutcome;
 use stator_core::replica::may_have_collected;
 use stator_core::ring::{StagedChange, Weight};
+use stator_core::shard::Shard;
 use stator_db::{Expiry, Idempotency, Mutation, MutationOutcome, Preconditions};
 
 use super::{Drill, key, run_drill};
+use crate::event::Process;
 use crate::world::World;
 
 pub(super) fn wipe(drill: &mut Drill, nodes: &[usize]) {
@@ -71,6 +75,60 @@ fn owners_that_all_lost_their_stores_recover_in_any_order() {
         drill.start(&[0, 1, 2]);
         drill.wait(60);
         assert_eq!(drill.world.pending_repairs(), [""; 0]);
+    });
+}
+
+fn nodes_reporting_loss(world: &World) -> Vec<usize> {
+    let reports_loss = |shard: &Shard| !shard.status().lost_partitions.is_empty();
+    (0..world.nodes.len())
+        .filter(|&node| world.nodes[node].shards.iter().any(reports_loss))
+        .collect()
+}
+
+fn acknowledge_loss(drill: &mut Drill, node: usize) {
+    let process = Process { node, boot: drill.world.nodes[node].boot };
+    for shard in 0..drill.world.nodes[node].shards.len() as u8 {
+        let input = Input::Query { id: QueryId(0), query: Query::AcknowledgeLoss };
+        drill.world.step_shard(process, shard, input, None);
+    }
+    drill.wait(2);
+}
+
+#[test]
+fn total_loss_is_reported_across_restarts_until_acknowledged() {
+    for count in [1, 3] {
+        run_drill(count, 1, |drill| {
+            let nodes: Vec<usize> = (0..count).collect();
+            let restart = |drill: &mut Drill| {
+                drill.kill(&nodes);
+                drill.start(&nodes);
+                drill.wait(60);
+            };
+            wipe(drill, &nodes);
+            drill.start(&nodes);
+            drill.wait(60);
+            restart(drill);
+            assert_eq!(nodes_reporting_loss(&drill.world), nodes);
+            nodes.iter().for_each(|&node| acknowledge_loss(drill, node));
+            restart(drill);
+            assert_eq!(nodes_reporting_loss(&drill.world), [0; 0]);
+        });
+    }
+}
+
+#[test]
+fn refills_and_moves_are_no_total_loss() {
+    run_drill(4, 1, |drill| {
+        let owner = drill.nodes_for(&key("carts", "alice"))[0];
+        wipe(drill, &[owner]);
+        drill.start(&[owner]);
+        drill.wait(60);
+        assert!(is_readable(&drill.world, owner));
+        for replicas in [1, 3] {
+            drill.commit(0, None, StagedChange::Replicas(replicas));
+            drill.wait(60);
+        }
+        assert_eq!(nodes_reporting_loss(&drill.world), [0; 0]);
     });
 }
 

@@ -44,11 +44,11 @@ fn view(members: &[MemberStatus]) -> View {
 
 #[test]
 fn requests_fail_if_they_fail_at_any_member() {
-    let (members, report) = ([1, 2, 3].map(member), NodeDocument::default());
+    let members = [1, 2, 3].map(member);
     let with_silent_peers_of_n2 = |peers: &[usize]| {
-        let ids: Vec<String> = peers.iter().map(|&peer| members[peer].id.to_string()).collect();
-        let reports =
-            [(&members[0], None), (&members[1], Some((&report, &ids[..]))), (&members[2], None)];
+        let mut report = NodeReport::default();
+        report.silent_peers = peers.iter().map(|&peer| members[peer].id.to_string()).collect();
+        let reports = [(&members[0], None), (&members[1], Some(&report)), (&members[2], None)];
         let status = document(&view(&members), &reports).expect("there is a ring");
         let links =
             status.broken_links.iter().map(|link| format!("{} {:?}", link.node, link.peers));

@@ -3,11 +3,13 @@
 use serde_json::json;
 use utoipa::openapi::ResponseBuilder;
 use utoipa::openapi::schema::{ObjectBuilder, Schema, SchemaType, Type};
-use utoipa::openapi::{Content, ContentBuilder};
+use utoipa::openapi::{Content, ContentBuilder, HttpMethod, PathItem};
 
 use super::PathItems;
-use super::parts::{self, PARAMS, document, operation, text, with_query_params};
-use crate::http::problem::{Kind, kind};
+use super::parts::{
+    self, ADMINISTRATION, PARAMS, document, operation, text, with_problems, with_query_params,
+};
+use crate::http::problem::{Intent, Kind, kind};
 
 /// `GET /v1/node`.
 pub(super) fn node() -> PathItems {
@@ -27,7 +29,7 @@ pub(super) fn node() -> PathItems {
         "counting_hints": false, "misplaced_hints": false, "replicas": 1, "trees_building": 0, "not_counting": 0,
         "set_aside": 0, "compared_within_seconds": 812, "comparisons_outstanding": 0,
         "scrubbed_within_seconds": 3600, "under_replicated": [], "disk_reserved": false, "unencrypted": [],
-        "disk_stalled": false, "clock_offset_ms": 0, "lagging_clocks": [], "silent_peers": [],
+        "disk_stalled": false, "clock_offset_ms": 0, "lagging_clocks": [], "silent_peers": [], "lost_partitions": [],
         "data_format": 2, "last_backup_unix_ms": null,
         "disk": { "free_bytes": 80_000_000_000_u64, "size_bytes": 100_000_000_000_u64, "reserve_bytes": 1_073_741_824 },
         "open_to_all": [],
@@ -42,6 +44,20 @@ pub(super) fn node() -> PathItems {
     let node = with_query_params(node, &["partitions"])
         .response("200", document("Its condition.", "Node", example));
     parts::read_only_path("/v1/node", "getNode", node, &[PARAMS])
+}
+
+/// `POST /v1/node/acknowledge-loss`.
+pub(super) fn acknowledge_loss() -> PathItems {
+    let example = json!({ "name": "n1", "id": "0123456789abcdef", "partitions": [7] });
+    let write = operation(
+        "node",
+        "Stops reporting the partitions that all owners had lost.",
+        "For `stator cluster acknowledge-loss`. It changes no object.",
+    )
+    .operation_id(Some("acknowledgeLoss"))
+    .response("200", document("The partitions that it reported.", "AcknowledgedLoss", example));
+    let write = with_problems(write, Intent::Write, &[&[kind::OVERLOADED], PARAMS, ADMINISTRATION]);
+    vec![("/v1/node/acknowledge-loss", PathItem::new(HttpMethod::Post, write))]
 }
 
 fn plain(example: &str) -> Content {
