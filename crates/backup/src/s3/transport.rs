@@ -6,6 +6,7 @@
 use std::error::Error;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::header::CONTENT_LENGTH;
 use http::{Method, Response};
@@ -57,6 +58,11 @@ fn http_error(error: reqwest::Error) -> HttpError {
     HttpError::new(kind, error.without_url())
 }
 
+/// The HTTP/2 library panics on a size outside the protocol's range.
+fn parse_frame_size(text: &str) -> Option<u32> {
+    text.parse().ok().filter(|size| (1 << 14..1 << 24).contains(size))
+}
+
 /// Parses client options, which `object_store` keeps as text. Request timeouts are left to `retry`, since a fixed
 /// one would always end a large pack on a slow link.
 struct Options<'a>(&'a ClientOptions);
@@ -71,7 +77,7 @@ impl Options<'_> {
             .danger_accept_invalid_certs(self.flag(Key::AllowInvalidCertificates)?)
             .http2_keep_alive_interval(self.duration(Key::Http2KeepAliveInterval)?)
             .http2_keep_alive_while_idle(self.flag(Key::Http2KeepAliveWhileIdle)?)
-            .http2_max_frame_size(self.parse(Key::Http2MaxFrameSize, |text| text.parse().ok())?);
+            .http2_max_frame_size(self.parse(Key::Http2MaxFrameSize, parse_frame_size)?);
         builder = cas.iter().cloned().fold(builder, ClientBuilder::add_root_certificate);
         if let Some(url) = self.text(Key::ProxyUrl) {
             let excluded =
@@ -118,7 +124,7 @@ impl Options<'_> {
         Ok(flag?.unwrap_or_default())
     }
 
-    fn duration(&self, key: Key) -> Result<Option<std::time::Duration>, BoxError> {
+    fn duration(&self, key: Key) -> Result<Option<Duration>, BoxError> {
         self.parse(key, |text| humantime::parse_duration(text).ok())
     }
 
@@ -172,5 +178,6 @@ mod tests {
             assert!(name.parse::<object_store::aws::AmazonS3ConfigKey>().is_ok(), "{error}");
             assert!(name.ends_with(key.as_ref()), "{error}");
         }
+        assert!(transport(Key::Http2MaxFrameSize, "1").is_err());
     }
 }
