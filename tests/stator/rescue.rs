@@ -214,9 +214,8 @@ fn repeated_rescue_keeps_oversized_rows_deleted() {
     for (key, _) in rows {
         assert_success(&node.cli(&["delete", "carts", key]));
     }
-    let stderr = stderr(&node.cli(&["cluster", "rescue", "--data", data]));
+    assert_success(&node.cli(&["cluster", "rescue", "--data", data]));
     assert_eq!(statuses(), [404; 2]);
-    assert!(stderr.contains("may have deleted"), "{stderr}");
 }
 
 #[test]
@@ -241,7 +240,33 @@ fn rescue_without_cluster_permission_can_be_repeated_safely() {
     assert_eq!(assert_success(&cli(&user, "get carts alice")).trim(), "apple");
     assert_success(&cli(&user, "delete carts alice"));
     for token in [&user, &admin] {
-        assert!(assert_success(&cli(token, &rescue)).contains("skipped: 1."));
+        let output = assert_success(&cli(token, &format!("{rescue} --with-doubtful")));
+        assert!(output.contains("restored: 0;"), "{output}");
     }
+    let limited =
+        assert_success(&cli(&admin, "user add bob --token --grant all:carts --grant monitor"));
+    let output = cli(&limited, &rescue);
+    assert!(
+        assert_success(&output).contains("skipped: 1.") && stderr(&output).contains("receipts")
+    );
     assert!(!cli(&user, "get carts alice").status.success());
+}
+
+#[test]
+fn equal_bytes_with_another_expiry_are_rescued_once() {
+    let [(_old_dir, mut old), (_new_dir, new)] = [(); 2].map(|()| Node::standalone(&[]));
+    let put = |node: &Node, key: &str, expires: &str| {
+        let request =
+            Request::put(format!("/v1/kv/carts/{key}"), "same").header("stator-expires", expires);
+        assert_eq!(node.send(&request.header("stator-meta-owner", "ann")).status, 204);
+    };
+    put(&old, "lasting", "never");
+    put(&old, "expiring", "2100-01-01T00:00:00.123Z");
+    put(&new, "lasting", "2100-01-01T00:00:00Z");
+    old.stop();
+    let data = old.data.to_str().expect("a plain path");
+    let rescue =
+        || json(&new.cli(&["cluster", "rescue", "--data", data, "--with-doubtful", "--json"]));
+    assert_eq!(rescue()["put_back"], 2);
+    assert_eq!(rescue()["put_back"], 0);
 }

@@ -54,7 +54,9 @@ pub use keys::KeyScan;
 pub use node::{KeyLock, Node};
 pub use objects::{Idempotency, Mutation, MutationOutcome, Preconditions, Put};
 pub use regions::ConfirmedReads;
-pub use rescue::{DoubtfulPolicy, ReplicaSummary, RescueOutcome, VersionVerdict, classify_version};
+pub use rescue::{
+    DoubtfulPolicy, EarlierCopy, ReplicaSummary, RescueOutcome, VersionVerdict, classify_version,
+};
 pub use scan::{Scan, Throttle, ThrottledScan};
 pub use strong::{Draft, Watch};
 pub use typed::{MAX_DOCUMENT_BYTES, UpdateOutcome, outline};

@@ -8,8 +8,8 @@
 //! result, an increment counts only once even if it is rescued repeatedly, and a value that the cluster has deleted
 //! stays deleted. Strong keys, and plain values for older nodes, are restored as new writes ([`classify_version`]).
 //!
-//! A later rescue can't recognise such a copy. So a plain value is also doubtful if the cluster has replaced a
-//! write that the removed node never saw: that write may have been the copy.
+//! No vector links such a copy to its original. So the command keeps a receipt for it ([`EarlierCopy`]); otherwise a later
+//! rescue would bring the value back after a client has deleted the copy.
 
 use stator_core::object::{Cell, ConflictRule, ObjectKey, ObjectState, Sibling, Writer};
 use stator_core::protocol::collect::CollectRound;
@@ -17,7 +17,7 @@ use stator_core::protocol::request::GetResponse;
 use stator_core::replica::may_have_collected;
 use stator_core::time::{Stamp, WallTime};
 use stator_core::types::{Change, Head, Seen, member_value};
-use stator_core::version::{Dot, VersionVector};
+use stator_core::version::VersionVector;
 
 use crate::typed::{put, retry};
 use crate::{Db, Error};
@@ -27,7 +27,7 @@ use crate::{Db, Error};
 pub enum RescueOutcome {
     /// The cluster already has all of the row's updates, or has superseded them.
     Known,
-    /// The cluster may have deleted the row, or an earlier rescue's copy of it.
+    /// The cluster may have deleted the row and since collected the tombstone.
     Doubtful,
     /// The row's increments may already have been folded into the counter's total for finished runs.
     MayBeCounted,
@@ -48,32 +48,17 @@ pub struct ReplicaSummary {
     pub round: CollectRound,
     /// The writes that the replica has seen.
     pub vector: VersionVector,
-    /// The dots of its current versions.
-    pub siblings: Vec<Dot>,
     /// When its newest version was written, if it has any.
     pub last_written_at: Option<WallTime>,
 }
 
-impl ReplicaSummary {
-    /// Summarises a state that was read in `round`.
-    pub fn new(state: &ObjectState, round: CollectRound) -> Self {
-        let siblings = state.siblings().iter();
-        Self {
-            round,
-            vector: state.vector().clone(),
-            siblings: siblings.clone().map(|sibling| sibling.dot).collect(),
-            last_written_at: siblings.map(|sibling| sibling.stamp.wall()).max(),
-        }
-    }
-
-    /// Whether the replica has replaced a write that `seen` doesn't cover. An actor numbers its writes to an
-    /// object without gaps, so the vectors show how many writes `seen` lacks.
-    fn has_replaced_write_beyond(&self, seen: &VersionVector) -> bool {
-        let unseen_writes = (self.vector.entries().iter())
-            .map(|&(actor, counter)| counter.saturating_sub(seen.get(actor)))
-            .fold(0, u64::saturating_add);
-        unseen_writes > self.siblings.iter().filter(|dot| !seen.covers(**dot)).count() as u64
-    }
+/// Whether an earlier rescue has copied a version under a new dot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EarlierCopy {
+    None,
+    /// That rescue was interrupted, or its receipts can't be read.
+    Possible,
+    Made,
 }
 
 /// Whether a plain object's version from a removed node can be restored.
@@ -81,28 +66,27 @@ impl ReplicaSummary {
 pub enum VersionVerdict {
     /// The cluster has seen the version, or has superseded it.
     Known,
-    /// The cluster may have deleted the version, or an earlier rescue's copy of it.
+    /// The cluster may have deleted a copy of the version, or the version itself and then its tombstone.
     Doubtful,
     Restore,
 }
 
-/// Decides whether to restore a version of the removed node's `row`. `round` is its partition's collection round there.
+/// Decides whether to restore a version of the removed node's `row`.
 pub fn classify_version(
     version: &Sibling,
-    row: &ObjectState,
-    round: CollectRound,
+    row: &Seen,
+    copy: EarlierCopy,
     replicas: &[ReplicaSummary],
 ) -> VersionVerdict {
     let is_seen = replicas.iter().any(|replica| replica.vector.covers(version.dot));
-    let is_last_write_wins = row.rule() == ConflictRule::LastWriteWins;
-    let is_overwritten = is_last_write_wins
+    let is_overwritten = row.state.rule() == ConflictRule::LastWriteWins
         && replicas.iter().any(|replica| replica.last_written_at >= Some(version.stamp.wall()));
-    // With last-write-wins, a copy and its successors are newer than the version, so they have overwritten it.
+    // A copy is a write that the removed node never saw.
     let may_have_deleted = |replica: &ReplicaSummary| {
-        may_have_collected(round, replica.round)
-            || !is_last_write_wins && replica.has_replaced_write_beyond(row.vector())
+        may_have_collected(CollectRound(row.round), replica.round)
+            || copy == EarlierCopy::Possible && !row.state.vector().includes(&replica.vector)
     };
-    if is_seen || is_overwritten {
+    if is_seen || is_overwritten || copy == EarlierCopy::Made {
         VersionVerdict::Known
     } else if replicas.iter().any(may_have_deleted) {
         VersionVerdict::Doubtful
@@ -160,25 +144,11 @@ impl Db<'_> {
                 return Ok(RescueOutcome::Doubtful);
             }
         }
-        if policy == DoubtfulPolicy::Skip
-            && self.has_doubtful_value(row, ReplicaSummary::new(&current, round))
-        {
-            return Ok(RescueOutcome::Doubtful);
-        }
         // A replica at a later round refuses this put, and the checks above are then repeated.
         let seen =
             Some(Seen { round: round.0.max(row.round), generation, state: row.state.clone() });
         put(self, key.clone(), Change { seen, head_stamps, ..Change::default() }).await?;
         Ok(RescueOutcome::Merged)
-    }
-
-    fn has_doubtful_value(&self, row: &Seen, cluster: ReplicaSummary) -> bool {
-        let (round, cluster) = (CollectRound(row.round), [cluster]);
-        let mut values =
-            row.state.siblings().iter().filter(|sibling| sibling.live(self.now()).is_some());
-        values.any(|value| {
-            classify_version(value, &row.state, round, &cluster) == VersionVerdict::Doubtful
-        })
     }
 }
 

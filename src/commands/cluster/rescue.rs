@@ -3,6 +3,8 @@
 //! The receiving node decides which rows are safe to merge. Those that the cluster may have deleted are skipped
 //! unless the operator passes `--with-doubtful`. For values that it can't merge, [`classify_version`] decides.
 
+mod receipts;
+
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -11,20 +13,21 @@ use futures_util::{StreamExt, stream};
 use serde::Serialize;
 use stator_backup::restore::raise_versions;
 use stator_client::{
-    Client, ClientError, Conditions, Decided, EntryDocument, Expiry, Fetched, ObjectName,
-    ReplicaDocument, RequestOptions, RescueRequest, RescueResponse, RingClient, RingOptions,
-    StoredValue, VersionDocument,
+    Client, ClientError, Conditions, Decided, Expiry, Fetched, ObjectName, ReplicaDocument,
+    RequestOptions, RescueRequest, RescueResponse, RingClient, RingOptions, StoredValue,
+    VersionDocument,
 };
 use stator_core::object::{Cell, ConflictRule, ObjectKey, ObjectState, Sibling, Value};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::time::WallTime;
 use stator_core::types::{Head, Seen, member_value};
 use stator_core::version::{Dot, VersionVector};
-use stator_db::{ReplicaSummary, VersionVerdict, classify_version};
+use stator_db::{EarlierCopy, ReplicaSummary, VersionVerdict, classify_version};
 use stator_node::{OfflineObject, OfflineStore};
 use stator_tool::owners::Owners;
 use tokio::sync::Mutex;
 
+use self::receipts::{Receipt, Receipts};
 use crate::cli::Connection;
 use crate::commands::files;
 use crate::failure::{CommandResult, Exit, Failure};
@@ -56,6 +59,7 @@ struct Rescue {
     client: Client,
     ring: RingClient,
     owners: Owners,
+    receipts: Receipts,
     with_doubtful: bool,
     /// Whether the data is from another cluster, whose versions and drop counts mean nothing here.
     is_foreign: bool,
@@ -106,6 +110,7 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
     let now = wall_time(SystemTime::now());
     let ring = RingClient::pinned(RingOptions::new(client.endpoint().clone()));
     let rescue = Rescue {
+        receipts: Receipts::new(client.clone()),
         client,
         ring,
         owners,
@@ -140,7 +145,7 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
                     totals.doubtful += counts.doubtful;
                     totals.known += u64::from(counts.restored + counts.doubtful == 0);
                     (counts.doubtful > 0)
-                        .then(|| "the cluster may have deleted or replaced it since".to_owned())
+                        .then(|| "the cluster may have deleted it since".to_owned())
                 }
                 Err(reason) => {
                     totals.failed += 1;
@@ -172,6 +177,14 @@ fn highest_token(object: &OfflineObject) -> Option<u64> {
 struct RescueCounts {
     restored: u64,
     doubtful: u64,
+}
+
+/// A live plain value of a row.
+struct Version<'a> {
+    sibling: &'a Sibling,
+    value: &'a Value,
+    receipt: Option<Receipt>,
+    copy: EarlierCopy,
 }
 
 impl Rescue {
@@ -206,25 +219,34 @@ impl Rescue {
             return Ok(RescueCounts::default());
         }
         let state = object.state.as_ref().map_err(Clone::clone)?;
+        let versions = self.live_versions(&object.key, state).await?;
+        let has_receipt = |copy| versions.iter().any(|version| version.copy == copy);
         if has_typed_value(object, state, self.now) {
             if self.is_foreign && self.may_count_twice(name, &object.key, state).await? {
                 return Err(MAY_BE_COUNTED.to_owned());
             }
+            // The merge would include the plain values beside the typed one.
+            if !self.with_doubtful
+                && (has_receipt(EarlierCopy::Made) || has_receipt(EarlierCopy::Possible))
+            {
+                return Ok(RescueCounts { restored: 0, doubtful: 1 });
+            }
             return self.count_merge(self.merge(object, state).await);
         }
-        let mut counts = RescueCounts::default();
-        let live: Vec<(&Sibling, &Value)> = (state.siblings().iter())
-            .filter_map(|sibling| Some((sibling, sibling.live(self.now)?)))
-            .collect();
-        if live.is_empty() {
+        if versions.is_empty() {
             return self.put_fence(name, object.fence).await;
         }
         // The expiry of a typed value beside it must not reach the cluster's. Nor may a conflict rule that drops siblings.
-        if !self.is_foreign
+        let mut can_merge = !self.is_foreign
             && (history.is_last_write_wins || state.rule() != ConflictRule::LastWriteWins)
             && !object.key.bucket().is_strong()
             && Head::from_state(state).value.is_none()
-        {
+            && !has_receipt(EarlierCopy::Made);
+        if can_merge && has_receipt(EarlierCopy::Possible) && !self.with_doubtful {
+            let (verdicts, _) = self.classify(name, object, state, &versions).await?;
+            can_merge = !verdicts.contains(&VersionVerdict::Doubtful);
+        }
+        if can_merge {
             match self.merge(object, state).await {
                 // The nodes are too old, the row is too large, or the user lacks the `cluster` permission.
                 Err(ClientError::Problem(problem))
@@ -232,15 +254,61 @@ impl Rescue {
                 response => return self.count_merge(response),
             }
         }
+        self.copy_versions(name, object, state, &versions).await
+    }
+
+    async fn live_versions<'a>(
+        &self,
+        key: &ObjectKey,
+        state: &'a ObjectState,
+    ) -> Result<Vec<Version<'a>>, String> {
+        let mut versions = Vec::new();
+        for sibling in state.siblings() {
+            let Some(value) = sibling.live(self.now) else { continue };
+            // A strong key is never copied twice, and another cluster's objects would double in number.
+            let receipt = (!self.is_foreign && !key.bucket().is_strong())
+                .then(|| Receipt::new(key, sibling.dot));
+            let copy = match &receipt {
+                Some(receipt) => self.receipts.read(receipt).await?,
+                None => EarlierCopy::None,
+            };
+            versions.push(Version { sibling, value, receipt, copy });
+        }
+        Ok(versions)
+    }
+
+    /// Returns a verdict for each version, and whether any owner has a value or a tombstone.
+    async fn classify(
+        &self,
+        name: ObjectName<'_>,
+        object: &OfflineObject,
+        state: &ObjectState,
+        versions: &[Version<'_>],
+    ) -> Result<(Vec<VersionVerdict>, bool), String> {
         let replicas = self.owners.copies(name).await?;
-        let has_state = replicas.iter().any(|replica| replica.state.is_some());
-        let is_decided_strong = object.key.bucket().is_strong() && has_state;
-        let replicas: Vec<_> = replicas.iter().map(summarize).collect::<Result<_, _>>()?;
-        for (sibling, value) in live {
-            match classify_version(sibling, state, CollectRound(object.round), &replicas) {
+        let summaries: Vec<_> = replicas.iter().map(summarize).collect::<Result<_, _>>()?;
+        let row = Seen { round: object.round, generation: None, state: state.clone() };
+        let verdicts = versions
+            .iter()
+            .map(|version| classify_version(version.sibling, &row, version.copy, &summaries));
+        Ok((verdicts.collect(), replicas.iter().any(|replica| replica.state.is_some())))
+    }
+
+    /// Restores values as new writes.
+    async fn copy_versions(
+        &self,
+        name: ObjectName<'_>,
+        object: &OfflineObject,
+        state: &ObjectState,
+        versions: &[Version<'_>],
+    ) -> Result<RescueCounts, String> {
+        let mut counts = RescueCounts::default();
+        let (verdicts, has_state) = self.classify(name, object, state, versions).await?;
+        for (Version { value, receipt, .. }, verdict) in versions.iter().zip(verdicts) {
+            match verdict {
                 // A restore writes old values with new times.
                 VersionVerdict::Known
-                    if self.is_foreign && !self.has_value(name, value).await? =>
+                    if self.is_foreign && !self.has_bytes(name, value).await? =>
                 {
                     return Err(
                         "the cluster has another value, which may be older: check it by hand"
@@ -249,17 +317,24 @@ impl Rescue {
                 }
                 VersionVerdict::Known => {}
                 // For example, a write that failed on the removed node can be later than the key's last acknowledged one.
-                _ if is_decided_strong => {
+                _ if object.key.bucket().is_strong() && has_state => {
                     return Err(
                         "the cluster has another state of this strong key: check it by hand"
                             .to_owned(),
                     );
                 }
-                VersionVerdict::Doubtful if !self.with_doubtful => {
-                    counts.doubtful += u64::from(!self.has_value(name, value).await?);
+                VersionVerdict::Doubtful
+                    if !self.with_doubtful && !self.has_copy(name, value).await? =>
+                {
+                    counts.doubtful += 1;
                 }
                 VersionVerdict::Doubtful | VersionVerdict::Restore => {
-                    counts.restored += u64::from(self.put(name, value, object.fence).await?);
+                    let put = self.put(name, value, object.fence);
+                    let is_stored = match receipt {
+                        Some(receipt) => self.receipts.record(receipt, put).await?,
+                        None => put.await?,
+                    };
+                    counts.restored += u64::from(is_stored);
                 }
             }
         }
@@ -369,7 +444,7 @@ impl Rescue {
         }
     }
 
-    async fn has_value(&self, name: ObjectName<'_>, value: &Value) -> Result<bool, String> {
+    async fn has_bytes(&self, name: ObjectName<'_>, value: &Value) -> Result<bool, String> {
         let fetched = self.client.get(name, &RequestOptions::default()).await;
         Ok(match fetched.map_err(|error| error.to_string())? {
             Fetched::Object(object) => object.value == value.bytes,
@@ -381,6 +456,17 @@ impl Rescue {
         })
     }
 
+    /// Whether the cluster has the value with the same type, metadata and expiry.
+    async fn has_copy(&self, name: ObjectName<'_>, value: &Value) -> Result<bool, String> {
+        let object = self.client.get_stored(name).await.map_err(|error| error.to_string())?;
+        let original = stored_value(value);
+        Ok(object.values.iter().any(|copy| {
+            (&copy.value, &copy.meta, copy.expiry)
+                == (&original.value, &original.meta, original.expiry)
+                && (original.content_type.is_none() || copy.content_type == original.content_type)
+        }))
+    }
+
     /// Stores a value as a new sibling, unless an equal value already exists, e.g. from an earlier run.
     async fn put(
         &self,
@@ -388,19 +474,10 @@ impl Rescue {
         value: &Value,
         fence: Option<u64>,
     ) -> Result<bool, String> {
-        if self.has_value(name, value).await? {
+        if self.has_copy(name, value).await? {
             return Ok(false);
         }
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let metadata = &value.metadata;
-        let expires_at = metadata.expires_at.map(|at| Duration::from_millis(at.as_millis()));
-        let value = StoredValue {
-            value: value.bytes.clone(),
-            content_type: Some(text(&metadata.content_type)).filter(|kind| !kind.is_empty()),
-            meta: metadata.user.iter().map(|(name, value)| (text(name), text(value))).collect(),
-            written_at: None,
-            expiry: expires_at.map_or(Expiry::Never, |at| Expiry::At(SystemTime::UNIX_EPOCH + at)),
-        };
+        let value = stored_value(value);
         let expiry = value.expiry;
         let result = if name.bucket.starts_with(b"strong.") {
             let bucket = self.ring.strong(name.bucket.to_vec());
@@ -422,6 +499,19 @@ impl Rescue {
     }
 }
 
+fn stored_value(value: &Value) -> StoredValue {
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let metadata = &value.metadata;
+    let expires_at = metadata.expires_at.map(|at| Duration::from_millis(at.as_millis()));
+    StoredValue {
+        value: value.bytes.clone(),
+        content_type: Some(text(&metadata.content_type)).filter(|kind| !kind.is_empty()),
+        meta: metadata.user.iter().map(|(name, value)| (text(name), text(value))).collect(),
+        written_at: None,
+        expiry: expires_at.map_or(Expiry::Never, |at| Expiry::At(SystemTime::UNIX_EPOCH + at)),
+    }
+}
+
 /// Whether this row holds a typed value or collection member that is live according to the removed node's
 /// data.
 fn has_typed_value(object: &OfflineObject, state: &ObjectState, now: WallTime) -> bool {
@@ -436,21 +526,18 @@ fn has_typed_value(object: &OfflineObject, state: &ObjectState, now: WallTime) -
 /// Parses a replica's report. Fails on any invalid entry, since ignoring one could resurrect deleted data.
 fn summarize(replica: &ReplicaDocument) -> Result<ReplicaSummary, String> {
     let invalid = |text: &str| format!("{} reported an invalid version: {text:?}", replica.name);
-    let parse_dot = |EntryDocument { actor, counter }: &EntryDocument| {
-        actor.parse().map(|actor| Dot { actor, counter: *counter }).map_err(|_| invalid(actor))
-    };
-    let (mut vector, mut siblings, mut last_written_at) = (VersionVector::new(), Vec::new(), None);
+    let (mut vector, mut last_written_at) = (VersionVector::new(), None);
     if let Some(state) = &replica.state {
         for entry in &state.vector {
-            vector.observe(parse_dot(entry)?);
+            let actor = entry.actor.parse().map_err(|_| invalid(&entry.actor))?;
+            vector.observe(Dot { actor, counter: entry.counter });
         }
-        for VersionDocument { dot, written_at, .. } in &state.siblings {
-            siblings.push(parse_dot(dot)?);
+        for VersionDocument { written_at, .. } in &state.siblings {
             let time = humantime::parse_rfc3339(written_at).map_err(|_| invalid(written_at))?;
             last_written_at = last_written_at.max(Some(wall_time(time)));
         }
     }
-    Ok(ReplicaSummary { round: CollectRound(replica.round), vector, siblings, last_written_at })
+    Ok(ReplicaSummary { round: CollectRound(replica.round), vector, last_written_at })
 }
 
 fn wall_time(time: SystemTime) -> WallTime {
@@ -468,7 +555,7 @@ fn report(totals: &Totals, json: bool) -> CommandResult {
         ))?;
         if totals.doubtful > 0 {
             output::line(&format!(
-                "skipped: {}. The cluster has no record of them, and may have deleted or replaced them since \
+                "skipped: {}. The cluster has no record of them, and may have deleted them since \
                  the node was removed. To restore them as well, add --with-doubtful",
                 totals.doubtful
             ))?;
@@ -520,7 +607,6 @@ mod tests {
         let expected = ReplicaSummary {
             round: CollectRound(4),
             vector: VersionVector::from_entries([(ActorId::new(0x1f), 3)]),
-            siblings: vec![Dot { actor: ActorId::new(0x1f), counter: 3 }; 2],
             last_written_at: Some(WallTime::from_millis(9_250)),
         };
         assert_eq!(summarize(&replica("000000000000001f", &times)), Ok(expected));

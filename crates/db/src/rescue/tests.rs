@@ -2,6 +2,7 @@ use stator_core::identity::ActorId;
 use stator_core::object::ConflictRule::{LastWriteWins, Siblings};
 use stator_core::object::Content;
 use stator_core::object::context::Context;
+use stator_core::version::Dot;
 
 use super::VersionVerdict::{Doubtful, Known, Restore};
 use super::*;
@@ -10,44 +11,33 @@ use super::*;
 fn classify(rule: ConflictRule, replicas: &[ReplicaSummary]) -> VersionVerdict {
     let dot = Dot { actor: ActorId::new(7), counter: 3 };
     let stamp = Stamp::at(WallTime::from_millis(5_000));
-    let (version, mut row) =
+    let (version, mut state) =
         (Sibling { dot, stamp, content: Content::Tombstone }, ObjectState::default());
-    row.write(rule, &Context::default(), version.clone());
-    classify_version(&version, &row, CollectRound(4), replicas)
+    state.write(rule, &Context::default(), version.clone());
+    classify_version(
+        &version,
+        &Seen { round: 4, generation: None, state },
+        EarlierCopy::None,
+        replicas,
+    )
 }
 
 fn empty(round: u64) -> ReplicaSummary {
     ReplicaSummary {
         round: CollectRound(round),
         vector: VersionVector::new(),
-        siblings: Vec::new(),
         last_written_at: None,
-    }
-}
-
-/// A replica whose only version has replaced the actor's earlier writes.
-fn written(actor: u64, counter: u64) -> ReplicaSummary {
-    let actor = ActorId::new(actor);
-    ReplicaSummary {
-        vector: VersionVector::from_entries([(actor, counter)]),
-        siblings: vec![Dot { actor, counter }],
-        ..empty(4)
     }
 }
 
 #[test]
 fn version_seen_by_any_replica_is_known() {
-    assert_eq!(classify(Siblings, &[empty(9), written(7, 3)]), Known);
-    assert_eq!(classify(Siblings, &[written(7, 2), written(8, 1)]), Restore);
-}
-
-#[test]
-fn unseen_version_is_doubtful_after_unseen_replacement() {
-    assert_eq!(classify(Siblings, &[written(8, 1), written(8, 2)]), Doubtful);
-    assert_eq!(classify(LastWriteWins, &[written(8, 2)]), Restore);
-    let mut concurrent = written(8, 2);
-    concurrent.siblings.push(Dot { actor: ActorId::new(8), counter: 1 });
-    assert_eq!(classify(Siblings, &[concurrent]), Restore);
+    let seen = |actor, counter| ReplicaSummary {
+        vector: VersionVector::from_entries([(ActorId::new(actor), counter)]),
+        ..empty(4)
+    };
+    assert_eq!(classify(Siblings, &[empty(9), seen(7, 3)]), Known);
+    assert_eq!(classify(Siblings, &[seen(7, 2), seen(8, 3)]), Restore);
 }
 
 #[test]

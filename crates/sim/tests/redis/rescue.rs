@@ -9,10 +9,11 @@ use stator_core::object::{
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::effect::Input;
 use stator_core::protocol::query::{Query, QueryId};
-use stator_core::protocol::request::{NewValue, Precedence};
+use stator_core::protocol::request::{GetResponse, NewValue, Precedence};
 use stator_core::types::{Change, Edit};
 use stator_db::{
-    Db, DoubtfulPolicy, ReplicaSummary, RescueOutcome, VersionVerdict, classify_version,
+    Db, DoubtfulPolicy, EarlierCopy, ReplicaSummary, RescueOutcome, VersionVerdict,
+    classify_version,
 };
 use stator_redis::Reply;
 
@@ -101,27 +102,27 @@ fn rescued_string_keeps_its_time() {
 /// Older nodes can't merge a plain value, so a rescue beside them puts a copy with a new version.
 #[test]
 fn deleted_copy_of_earlier_rescue_stays_deleted() {
+    use VersionVerdict::{Doubtful, Known, Restore};
+
     let (pair, cart) = (Pair::new(), ObjectKey::from_names("carts", "alice").expect("a name"));
     let put = |node: &SingleNode, text: &'static str| {
         let value = NewValue::Value(Value { bytes: text.into(), metadata: Metadata::default() });
         run_now(db(node).put_row(cart.clone(), None, value, Precedence::Newest));
     };
     let read = |node: &SingleNode| run_now(db(node).get_row(cart.clone()));
-    let verdict = || {
-        let (row, current) = (read(&pair.removed), read(&pair.cluster));
-        let replica = ReplicaSummary::new(&current.state, current.round);
-        classify_version(&row.state.siblings()[0], &row.state, row.round, &[replica])
+    let verdicts = || {
+        let (row, GetResponse { state, round, .. }) =
+            (read(&pair.removed).seen(), read(&pair.cluster));
+        let replicas =
+            [ReplicaSummary { round, vector: state.vector().clone(), last_written_at: None }];
+        [EarlierCopy::None, EarlierCopy::Possible, EarlierCopy::Made]
+            .map(|copy| classify_version(&row.state.siblings()[0], &row, copy, &replicas))
     };
     put(&pair.removed, "apple");
-    put(&pair.cluster, "pear");
-    assert_eq!(verdict(), VersionVerdict::Restore, "a concurrent write is no reason for doubt");
+    assert_eq!(verdicts(), [Restore, Restore, Known]);
     put(&pair.cluster, "apple");
     run_now(db(&pair.cluster).delete(cart.clone(), read(&pair.cluster).context));
-    // The second rescue may put a copy again, or merge the row because the nodes have been upgraded.
-    assert_eq!(verdict(), VersionVerdict::Doubtful);
-    assert_eq!(pair.rescue(&cart, DoubtfulPolicy::Skip), RescueOutcome::Doubtful);
-    assert!(!read(&pair.cluster).state.has_values());
-    assert_eq!(pair.rescue(&cart, DoubtfulPolicy::Merge), RescueOutcome::Merged);
+    assert_eq!(verdicts(), [Restore, Doubtful, Known]);
 }
 
 #[test]
