@@ -220,7 +220,9 @@ fn strip_unreleased_fields(message: &mut ShardMessage) {
         ShardMessage::KeysResponse { page: Some(page), .. } => page.evidence = None,
         ShardMessage::ExchangeResponse { completeness, .. } => match completeness {
             Completeness::Lost(boot) => *boot = BootNumber(0),
-            Completeness::Reset(_) => *completeness = Completeness::Complete,
+            Completeness::Reset(_) | Completeness::AfterTotalLoss => {
+                *completeness = Completeness::Complete;
+            }
             Completeness::Complete | Completeness::Damaged => {}
         },
         ShardMessage::CollectResponse {

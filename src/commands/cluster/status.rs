@@ -55,16 +55,16 @@ pub(super) async fn run(StatusArgs { watch, all, connection }: StatusArgs) -> Co
             });
             status.find_broken_links(&silent_peers.collect::<Vec<_>>());
         }
-        if let Some(status) = &mut availability {
-            status.count_lost_partitions(
-                survey.responses().map(|report| &report.lost_partitions[..]),
-            );
-        }
         let regions = client.regions().await.unwrap_or_default();
         let cancelled_version = client.cancelled_version().await.unwrap_or_default();
         let is_cancelling = availability.as_ref().is_some_and(|status| status.is_cancelling);
         let faults = machines::faults(&survey, is_cancelling || cancelled_version.is_some());
         let inventory = Inventory::new(&survey);
+        let losses: Vec<_> = survey
+            .responses()
+            .filter(|report| !report.lost_partitions.is_empty())
+            .cloned()
+            .collect();
         let survey: Survey = survey.into();
         let departing = if connection.json {
             None
@@ -76,7 +76,8 @@ pub(super) async fn run(StatusArgs { watch, all, connection }: StatusArgs) -> Co
             reports(&survey),
             availability.as_ref(),
             departing.as_deref(),
-        );
+        )
+        .with_losses(&losses);
         if watch && !connection.json && std::io::stdout().is_terminal() {
             output::bytes(b"\x1b[2J\x1b[H")?;
         }

@@ -1,7 +1,5 @@
 //! The requests that currently fail, as predicted by the code that plans them.
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 
 use super::{HealthState, MemberDocument, RegionDocument};
@@ -38,9 +36,6 @@ pub struct AvailabilityDocument {
     /// Up to ten running members that can't reach other running members.
     #[serde(default)]
     pub broken_links: Vec<BrokenLinkDocument>,
-    /// How many partitions all owners had lost. They work again, but may lack objects.
-    #[serde(default)]
-    pub lost_partitions: u32,
     /// Up to ten running members that the node could not query, and assumes to be intact.
     #[serde(default)]
     pub unqueried: Vec<String>,
@@ -73,12 +68,6 @@ impl AvailabilityDocument {
             (!peers.is_empty()).then(|| BrokenLinkDocument { node: member.name.clone(), peers })
         };
         self.broken_links = running().filter_map(link).take(Self::MAX_NAMED).collect();
-    }
-
-    /// Raises [`Self::lost_partitions`] to the number in the members' [reports](crate::NodeReport::lost_partitions).
-    pub fn count_lost_partitions<'a>(&mut self, reports: impl IntoIterator<Item = &'a [u32]>) {
-        let partitions: BTreeSet<&u32> = reports.into_iter().flatten().collect();
-        self.lost_partitions = self.lost_partitions.max(partitions.len() as u32);
     }
 
     /// The best state that the cluster can be in, and a sentence that says which requests work.

@@ -2,7 +2,7 @@
 //! what still works, and what to do.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::{
     MemberDocument, RegionDocument,
 };
 use crate::human::natural_order;
-use crate::node::{NodeDocument, UnderReplicatedDocument};
+use crate::node::{NodeDocument, NodeReport, UnderReplicatedDocument};
 use crate::zones;
 
 /// How many replicas must answer a request by default.
@@ -128,6 +128,36 @@ impl Health {
         Self { state, what: problems, works, to_do: actions, under_replicated, endures }
     }
 
+    /// Adds the partitions that all owners had lost, from the members' own reports.
+    #[must_use]
+    pub fn with_losses<'a>(mut self, reports: impl IntoIterator<Item = &'a NodeReport>) -> Self {
+        let (mut lost, mut total) = (BTreeSet::<u32>::new(), 0);
+        for report in reports {
+            lost.extend(&report.lost_partitions);
+            total = report.node.ring_partitions.max(total);
+        }
+        if lost.is_empty() {
+            return self;
+        }
+        let problem = format!(
+            "all owners had lost {} of {total} partitions, so objects may be missing",
+            lost.len()
+        );
+        let action = "Keep any store that was set aside, restore a backup from before the loss, and then \
+                      run `stator cluster acknowledge-loss`";
+        if self.state == HealthState::Healthy {
+            (self.state, self.what) = (HealthState::Degraded, problem);
+        } else {
+            self.what = format!("{problem}; {}", self.what);
+        }
+        self.to_do = if self.to_do.is_empty() {
+            action.to_owned()
+        } else {
+            format!("{}. {action}", self.to_do)
+        };
+        self
+    }
+
     /// The health to report when the queried node has been removed and its view of the cluster is therefore
     /// stale.
     fn for_removed_node(name: &str) -> Self {
@@ -221,15 +251,6 @@ impl Assessment<'_> {
             && self.degraded.is_empty()
             && self.stuck_procedures().next().is_none()
             && self.broken_links().is_empty()
-            && self.total_loss().is_none()
-    }
-
-    /// Describes the partitions that all owners had lost, if there are any.
-    fn total_loss(&self) -> Option<String> {
-        let AvailabilityDocument { lost_partitions, partitions, .. } = self.availability?;
-        (*lost_partitions > 0).then(|| {
-            format!("all owners had lost {lost_partitions} of {partitions} partitions, so objects may be missing")
-        })
     }
 
     fn broken_links(&self) -> &[BrokenLinkDocument] {
@@ -312,12 +333,6 @@ impl Assessment<'_> {
             .stuck_procedures()
             .map(|(problem, action)| (problem.to_owned(), action.to_owned()))
             .unzip();
-        if let Some(loss) = self.total_loss() {
-            problems.push(loss);
-            let advice = "Keep any store that was set aside, restore a backup from before the loss, \
-                        and then run `stator cluster acknowledge-loss`";
-            actions.push(advice.to_owned());
-        }
         let mut down: Vec<&MemberReport<'_>> = self.down().collect();
         for region in self.unreachable_regions() {
             problems.push(format!("region {} can't be reached", region.name));

@@ -134,11 +134,14 @@ pub enum Completeness {
     /// The replica is complete, but was reset after all owners lost their data. Holds the boot at which the
     /// requester detected its own loss.
     Reset(BootNumber),
+    /// The replica is complete, but descends from a total loss that no operator has acknowledged yet. A node that is filled
+    /// from it reports that loss too.
+    AfterTotalLoss,
 }
 
 impl Completeness {
     pub const fn is_complete(self) -> bool {
-        matches!(self, Self::Complete | Self::Reset(_))
+        matches!(self, Self::Complete | Self::Reset(_) | Self::AfterTotalLoss)
     }
 }
 

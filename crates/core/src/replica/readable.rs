@@ -13,7 +13,8 @@
 //! the others on disk and keeps reporting the total loss to each until it is readable too. The report
 //! includes the boot at which the recipient detected its loss, so it can't be applied to a later loss.
 //!
-//! Reads can't show a total loss, so each owner also keeps a record of it until an operator acknowledges it.
+//! Reads can't show a total loss, so each owner also keeps a record of it until an operator acknowledges it. The
+//! record moves with the partition: a replica inherits it from the owners that fill it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -218,6 +219,9 @@ impl ReadablePartitions {
 
     /// Records that a partition was handed over.
     pub fn mark_handed_over(&mut self, partition: Partition, batch: &mut Batch) {
+        if self.total_losses.remove(&partition) {
+            batch.delete(Keyspace::Meta, total_loss_key(partition));
+        }
         if self.unreadable.remove(&partition).is_some() {
             batch.delete(Keyspace::Meta, row_key(partition));
         }
@@ -259,6 +263,21 @@ impl ReadablePartitions {
     /// The partitions that all owners had lost, unless an operator has acknowledged that.
     pub const fn total_losses(&self) -> &BTreeSet<Partition> {
         &self.total_losses
+    }
+
+    /// Copies a peer's record of a total loss, if this replica is being filled. A readable one doesn't, since it may have been the
+    /// first to get the acknowledgement.
+    pub fn inherit_total_loss(
+        &mut self,
+        partition: Partition,
+        commits: &mut CommitQueue,
+        out: &mut Effects,
+    ) {
+        if !self.contains(partition) && self.total_losses.insert(partition) {
+            let mut batch = Batch::new();
+            batch.put(Keyspace::Meta, total_loss_key(partition), Bytes::from_static(LOST));
+            commits.write(batch, out);
+        }
     }
 
     /// Forgets the total losses, and returns their partitions.

@@ -362,6 +362,13 @@ impl Tasks {
                 if let Completeness::Reset(lost_at) = outcome.completeness {
                     cx.readable.record_total_loss(outcome.partition, lost_at);
                 }
+                if outcome.completeness == Completeness::AfterTotalLoss {
+                    cx.readable.inherit_total_loss(
+                        outcome.partition,
+                        &mut cx.replica.commits,
+                        cx.out,
+                    );
+                }
                 if outcome.covers_all_before(cx.readable.recovery_starts_at) {
                     cx.readable.record_synced(outcome.partition, outcome.peer, outcome.started_at);
                 } else if outcome.pulled_all
@@ -479,10 +486,13 @@ impl Tasks {
             Completeness::Damaged
         } else if cx.readable.contains(partition) {
             match exchange::completeness(cx.replica, partition, body) {
-                Completeness::Complete => cx
-                    .readable
-                    .shared_loss(partition, from)
-                    .map_or(Completeness::Complete, Completeness::Reset),
+                Completeness::Complete => match cx.readable.shared_loss(partition, from) {
+                    Some(lost_at) => Completeness::Reset(lost_at),
+                    None if cx.readable.total_losses().contains(&partition) => {
+                        Completeness::AfterTotalLoss
+                    }
+                    None => Completeness::Complete,
+                },
                 other => other,
             }
         } else {

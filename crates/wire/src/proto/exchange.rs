@@ -121,10 +121,11 @@ impl ExchangeResponseMessage {
             is_readable: !matches!(completeness, Completeness::Lost(_)),
             response: Some(response),
             omits_damaged: completeness == Completeness::Damaged,
+            total_loss: (completeness == Completeness::AfterTotalLoss).then_some(()),
             was_reset: matches!(completeness, Completeness::Reset(_)),
             lost_at_boot: match completeness {
                 Completeness::Lost(boot) | Completeness::Reset(boot) => boot.0,
-                Completeness::Complete | Completeness::Damaged => 0,
+                Completeness::Complete | Completeness::Damaged | Completeness::AfterTotalLoss => 0,
             },
         }
     }
@@ -165,6 +166,7 @@ impl TryFrom<ExchangeResponseMessage> for ShardMessage {
                 (true, false) if message.was_reset => {
                     Completeness::Reset(BootNumber(message.lost_at_boot))
                 }
+                (true, false) if message.total_loss.is_some() => Completeness::AfterTotalLoss,
                 (true, false) => Completeness::Complete,
             },
             response,

@@ -126,9 +126,6 @@ pub(in crate::http) fn document(
     document.find_broken_links(
         &documents.iter().zip(members.iter().map(silent_peers)).collect::<Vec<_>>(),
     );
-    document.count_lost_partitions(
-        members.iter().filter_map(|&(_, report)| Some(&report?.lost_partitions[..])),
-    );
     let unqueried =
         running().filter(|(_, report)| report.is_none()).take(AvailabilityDocument::MAX_NAMED);
     document.unqueried = unqueried.map(|(member, _)| member.name.clone()).collect();

@@ -37,6 +37,7 @@ impl Survey {
             self.availability.as_ref(),
             Some(&self.departing),
         )
+        .with_losses(self.nodes.iter().filter_map(|node| Some(&node.report.as_ref().ok()?.status)))
     }
 
     /// Each current problem, with the names of the affected nodes.

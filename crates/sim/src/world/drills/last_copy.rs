@@ -109,11 +109,31 @@ fn total_loss_is_reported_across_restarts_until_acknowledged() {
             drill.wait(60);
             restart(drill);
             assert_eq!(nodes_reporting_loss(&drill.world), nodes);
-            nodes.iter().for_each(|&node| acknowledge_loss(drill, node));
+            for &node in &nodes {
+                acknowledge_loss(drill, node);
+            }
             restart(drill);
             assert_eq!(nodes_reporting_loss(&drill.world), [0; 0]);
         });
     }
+}
+
+#[test]
+fn record_of_total_loss_moves_with_partition() {
+    run_drill(4, 1, |drill| {
+        let owner = |drill: &Drill| drill.nodes_for(&key("carts", "alice"))[0];
+        drill.commit(0, None, StagedChange::Replicas(1));
+        drill.wait(60);
+        let old = owner(drill);
+        wipe(drill, &[old]);
+        drill.start(&[old]);
+        drill.wait(30);
+        assert_eq!(nodes_reporting_loss(&drill.world), [old]);
+        drill.commit((old + 1) % 4, Some(old), StagedChange::Leave);
+        drill.wait(60);
+        assert_eq!(nodes_reporting_loss(&drill.world), [owner(drill)]);
+        assert_ne!(owner(drill), old);
+    });
 }
 
 #[test]

@@ -769,6 +769,8 @@ pub(crate) struct ExchangeResponseMessage {
     pub(crate) was_reset: bool,
     #[prost(uint64, tag = "13")]
     pub(crate) lost_at_boot: u64,
+    #[prost(message, optional, tag = "14")]
+    pub(crate) total_loss: ::core::option::Option<()>,
     #[prost(oneof = "exchange_response_message::Response", tags = "4, 5, 6, 7, 8, 9, 11")]
     pub(crate) response: ::core::option::Option<exchange_response_message::Response>,
 }

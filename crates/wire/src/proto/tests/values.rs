@@ -337,6 +337,7 @@ fn completeness() -> impl Strategy<Value = Completeness> {
     prop_oneof![
         Just(Completeness::Complete),
         Just(Completeness::Damaged),
+        Just(Completeness::AfterTotalLoss),
         Just(Completeness::Lost(BootNumber(0)))
     ]
 }
