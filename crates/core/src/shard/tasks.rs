@@ -362,7 +362,11 @@ impl Tasks {
                 if let Completeness::Reset(lost_at) = outcome.completeness {
                     cx.readable.record_total_loss(outcome.partition, lost_at);
                 }
-                if outcome.completeness == Completeness::AfterTotalLoss {
+                // `Reset` implies a total loss too, even if it names an earlier boot of this node.
+                if matches!(
+                    outcome.completeness,
+                    Completeness::Reset(_) | Completeness::AfterTotalLoss
+                ) {
                     cx.readable.inherit_total_loss(
                         outcome.partition,
                         &mut cx.replica.commits,
