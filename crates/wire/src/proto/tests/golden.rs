@@ -283,6 +283,9 @@ fn scaling_messages(golden: &mut Golden) {
         response,
     };
     golden.add_sample("exchange, page", page, encode_shard, decode_shard);
+    let (completeness, response) = (Completeness::AfterTotalLoss, ExchangeResponse::Same);
+    let same = ShardMessage::ExchangeResponse { request, round, completeness, response };
+    golden.add_sample("exchange, after a total loss", same, encode_shard, decode_shard);
 
     let replica_history = Some(ReplicaHistory { initial: 3, lowest: 1 });
     let staged = |change: StagedChange| {

@@ -337,7 +337,6 @@ fn completeness() -> impl Strategy<Value = Completeness> {
     prop_oneof![
         Just(Completeness::Complete),
         Just(Completeness::Damaged),
-        Just(Completeness::AfterTotalLoss),
         Just(Completeness::Lost(BootNumber(0)))
     ]
 }
