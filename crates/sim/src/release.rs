@@ -220,7 +220,7 @@ fn strip_unreleased_fields(message: &mut ShardMessage) {
         ShardMessage::KeysResponse { page: Some(page), .. } => page.evidence = None,
         ShardMessage::ExchangeResponse { completeness, .. } => match completeness {
             Completeness::Lost(boot) => *boot = BootNumber(0),
-            Completeness::Reset(_) | Completeness::AfterTotalLoss => {
+            Completeness::Reset { .. } | Completeness::AfterTotalLoss => {
                 *completeness = Completeness::Complete;
             }
             Completeness::Complete | Completeness::Damaged => {}

@@ -131,9 +131,13 @@ pub enum Completeness {
     /// The replica lost its store and is unreadable until it is back in sync. Holds the boot at which the
     /// loss was detected, to distinguish it from later losses. Older releases send 0.
     Lost(BootNumber),
-    /// The replica is complete, but was reset after all owners lost their data. Holds the boot at which the
-    /// requester detected its own loss.
-    Reset(BootNumber),
+    /// The replica is complete, but was reset after all owners lost their data.
+    Reset {
+        /// The boot at which the requester detected its own loss.
+        lost_at: BootNumber,
+        /// Whether an operator has acknowledged the total loss.
+        is_acknowledged: bool,
+    },
     /// The replica is complete, but descends from a total loss that no operator has acknowledged yet. A node that is filled
     /// from it reports that loss too.
     AfterTotalLoss,
@@ -141,7 +145,12 @@ pub enum Completeness {
 
 impl Completeness {
     pub const fn is_complete(self) -> bool {
-        matches!(self, Self::Complete | Self::Reset(_) | Self::AfterTotalLoss)
+        matches!(self, Self::Complete | Self::Reset { .. } | Self::AfterTotalLoss)
+    }
+
+    /// Whether the replica has a record of a total loss.
+    pub const fn reports_total_loss(self) -> bool {
+        matches!(self, Self::Reset { is_acknowledged: false, .. } | Self::AfterTotalLoss)
     }
 }
 

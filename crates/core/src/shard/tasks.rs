@@ -359,14 +359,10 @@ impl Tasks {
     fn on_finished(&mut self, outcome: TaskOutcome, cx: &mut StepContext<'_>) {
         match outcome {
             TaskOutcome::Exchange(outcome) => {
-                if let Completeness::Reset(lost_at) = outcome.completeness {
+                if let Completeness::Reset { lost_at, .. } = outcome.completeness {
                     cx.readable.record_total_loss(outcome.partition, lost_at);
                 }
-                // `Reset` implies a total loss too, even if it names an earlier boot of this node.
-                if matches!(
-                    outcome.completeness,
-                    Completeness::Reset(_) | Completeness::AfterTotalLoss
-                ) {
+                if outcome.completeness.reports_total_loss() {
                     cx.readable.inherit_total_loss(
                         outcome.partition,
                         &mut cx.replica.commits,
@@ -489,12 +485,11 @@ impl Tasks {
             // Never complete, so that the empty response proves nothing about the data.
             Completeness::Damaged
         } else if cx.readable.contains(partition) {
+            let has_record = cx.readable.total_losses().contains(&partition);
             match exchange::completeness(cx.replica, partition, body) {
                 Completeness::Complete => match cx.readable.shared_loss(partition, from) {
-                    Some(lost_at) => Completeness::Reset(lost_at),
-                    None if cx.readable.total_losses().contains(&partition) => {
-                        Completeness::AfterTotalLoss
-                    }
+                    Some(lost_at) => Completeness::Reset { lost_at, is_acknowledged: !has_record },
+                    None if has_record => Completeness::AfterTotalLoss,
                     None => Completeness::Complete,
                 },
                 other => other,

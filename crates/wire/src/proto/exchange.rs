@@ -121,10 +121,10 @@ impl ExchangeResponseMessage {
             is_readable: !matches!(completeness, Completeness::Lost(_)),
             response: Some(response),
             omits_damaged: completeness == Completeness::Damaged,
-            total_loss: (completeness == Completeness::AfterTotalLoss).then_some(()),
-            was_reset: matches!(completeness, Completeness::Reset(_)),
+            total_loss: completeness.reports_total_loss().then_some(()),
+            was_reset: matches!(completeness, Completeness::Reset { .. }),
             lost_at_boot: match completeness {
-                Completeness::Lost(boot) | Completeness::Reset(boot) => boot.0,
+                Completeness::Lost(boot) | Completeness::Reset { lost_at: boot, .. } => boot.0,
                 Completeness::Complete | Completeness::Damaged | Completeness::AfterTotalLoss => 0,
             },
         }
@@ -163,9 +163,10 @@ impl TryFrom<ExchangeResponseMessage> for ShardMessage {
             completeness: match (message.is_readable, message.omits_damaged) {
                 (false, _) => Completeness::Lost(BootNumber(message.lost_at_boot)),
                 (true, true) => Completeness::Damaged,
-                (true, false) if message.was_reset => {
-                    Completeness::Reset(BootNumber(message.lost_at_boot))
-                }
+                (true, false) if message.was_reset => Completeness::Reset {
+                    lost_at: BootNumber(message.lost_at_boot),
+                    is_acknowledged: message.total_loss.is_none(),
+                },
                 (true, false) if message.total_loss.is_some() => Completeness::AfterTotalLoss,
                 (true, false) => Completeness::Complete,
             },

@@ -619,7 +619,7 @@ fn format_message(message: &ShardMessage) -> String {
                 Completeness::Complete => "",
                 Completeness::Damaged => ", damaged ones left out",
                 Completeness::Lost(_) => ", uncounted",
-                Completeness::Reset(_) => ", reset",
+                Completeness::Reset { .. } => ", reset",
                 Completeness::AfterTotalLoss => ", after a total loss",
             };
             format!("{}{suffix}", format_exchange_response(response))

@@ -118,6 +118,32 @@ fn total_loss_is_reported_across_restarts_until_acknowledged() {
     }
 }
 
+/// Node 0 still remembers that node 1 shared the total loss when node 1 loses its store again.
+#[test]
+fn later_loss_inherits_only_unacknowledged_record() {
+    for is_acknowledged in [false, true] {
+        run_drill(2, 1, |drill| {
+            wipe(drill, &[0, 1]);
+            drill.start(&[0]);
+            drill.wait(15);
+            // Node 1 never runs long enough to become readable.
+            while !is_readable(&drill.world, 0) {
+                drill.start(&[1]);
+                drill.wait(8);
+                drill.kill(&[1]);
+            }
+            wipe(drill, &[1]);
+            if is_acknowledged {
+                acknowledge_loss(drill, 0);
+            }
+            drill.start(&[1]);
+            drill.wait(60);
+            assert!(is_readable(&drill.world, 1));
+            assert_eq!(nodes_reporting_loss(&drill.world).contains(&1), !is_acknowledged);
+        });
+    }
+}
+
 #[test]
 fn record_of_total_loss_moves_with_partition() {
     run_drill(4, 1, |drill| {

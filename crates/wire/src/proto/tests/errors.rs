@@ -62,7 +62,13 @@ fn pins_and_loss_states_round_trip() {
         ShardMessage::ExchangeResponse {
             request,
             round,
-            completeness: Completeness::Reset(BootNumber(4)),
+            completeness: Completeness::Reset { lost_at: BootNumber(4), is_acknowledged: true },
+            response: ExchangeResponse::Same,
+        },
+        ShardMessage::ExchangeResponse {
+            request,
+            round,
+            completeness: Completeness::Reset { lost_at: BootNumber(4), is_acknowledged: false },
             response: ExchangeResponse::Same,
         },
         ShardMessage::ExchangeResponse {
