@@ -1,5 +1,7 @@
 //! `stator cluster rescue` recovers every kind of object from a removed node.
 
+use std::process::{Command, Output};
+
 use crate::harness::{
     Cluster, Node, Redis, Request, assert_success, json, run, stderr, version_to_commit, wait_until,
 };
@@ -200,13 +202,18 @@ fn rescue_after_two_forced_recoveries_loses_nothing_silently() {
 fn repeated_rescue_keeps_oversized_rows_deleted() {
     let rows = [("two", 2_u8), ("four", 4)];
     let path = |key: &str| format!("/v1/kv/carts/{key}");
-    let cluster = split_by_forced_recoveries(|index, node| {
+    let mut cluster = split_by_forced_recoveries(|index, node| {
         for (key, siblings) in rows.into_iter().filter(|_| index == 1) {
             for byte in 0..siblings {
                 assert_eq!(node.send(&Request::put(path(key), vec![byte; 7 << 20])).status, 204);
             }
         }
     });
+    // The bucket for the receipts is one too many.
+    assert_success(&cluster.nodes[0].cli(&["bucket", "set", "carts", "ttl=none"]));
+    cluster.nodes[0].stop();
+    cluster.nodes[0].start(&["--max-buckets", "1"]);
+    cluster.nodes[0].wait_ready();
     let (node, data) = (&cluster.nodes[0], cluster.nodes[1].data.to_str().expect("a plain path"));
     let statuses = || rows.map(|(key, _)| node.send(&Request::get(path(key))).status);
     assert_success(&node.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]));
@@ -218,6 +225,60 @@ fn repeated_rescue_keeps_oversized_rows_deleted() {
     assert_eq!(statuses(), [404; 2]);
 }
 
+fn cli_as(node: &Node, token: &str, line: &str) -> Output {
+    let mut command = node.cli_command(&line.split(' ').collect::<Vec<_>>());
+    command.env("STATOR_TOKEN", token.trim());
+    run(command)
+}
+
+/// Returns their tokens. The user lacks the `cluster` permission, so her rescues make copies.
+fn add_admin_and_user(node: &Node) -> [String; 2] {
+    let add_admin = ["user", "add", "root", "--token", "--grant", "all:*", "--grant", "cluster"];
+    let admin = assert_success(&node.cli(&add_admin));
+    let user = cli_as(node, &admin, "user add ann --token --grant all:* --grant monitor");
+    [admin, assert_success(&user)]
+}
+
+/// The two directories stand for two removed nodes, of which only one has received the last writes.
+#[test]
+fn copies_from_two_directories_keep_their_order() {
+    for is_older_first in [true, false] {
+        let mut cluster = split_by_forced_recoveries(|index, node| {
+            if index == 1 {
+                assert_eq!(node.send(&Request::put("/v1/kv/carts/alice", "old")).status, 204);
+                Redis::connect(&node.resp).command("SET session v EX 100000");
+            }
+        });
+        let [node, removed] = &mut cluster.nodes[..] else { unreachable!("two nodes") };
+        let older = removed.data.with_extension("older");
+        let copy = Command::new("cp").arg("-R").args([&removed.data, &older]).status();
+        assert!(copy.expect("cp runs").success());
+        node.stop();
+        removed.start(&[]);
+        removed.wait_ready();
+        assert_success(&removed.cli(&["delete", "carts", "alice"]));
+        assert_success(&removed.cli(&["put", "carts", "alice", "new"]));
+        assert_eq!(Redis::connect(&removed.resp).command("PERSIST session"), ":1");
+        removed.stop();
+        node.start(&["--max-key-bytes", "32"]);
+        node.wait_ready();
+
+        let [admin, user] = add_admin_and_user(node);
+        let rescue = |token: &str, data: &std::path::Path| {
+            let line = format!("cluster rescue --data {} --with-doubtful --json", data.display());
+            json(&cli_as(node, token, &line))["put_back"].clone()
+        };
+        if is_older_first {
+            assert_eq!([rescue(&user, &older), rescue(&admin, &removed.data)], [2, 2]);
+        } else {
+            assert_eq!([rescue(&user, &removed.data), rescue(&admin, &older)], [2, 0]);
+        }
+        let mut redis = Redis::connect(&node.resp);
+        redis.command(&format!("AUTH {}", admin.trim()));
+        assert_eq!(redis.command("TTL session"), ":-1");
+    }
+}
+
 #[test]
 fn rescue_without_cluster_permission_can_be_repeated_safely() {
     let cart = "/v1/kv/carts/alice";
@@ -227,22 +288,20 @@ fn rescue_without_cluster_permission_can_be_repeated_safely() {
         }
     });
     let (node, data) = (&cluster.nodes[0], cluster.nodes[1].data.to_str().expect("a plain path"));
-    let add_admin = ["user", "add", "root", "--token", "--grant", "all:*", "--grant", "cluster"];
-    let admin = assert_success(&node.cli(&add_admin));
-    let cli = |token: &str, line: &str| {
-        let mut command = node.cli_command(&line.split(' ').collect::<Vec<_>>());
-        command.env("STATOR_TOKEN", token.trim());
-        run(command)
-    };
-    let user = assert_success(&cli(&admin, "user add ann --token --grant all:* --grant monitor"));
+    let [admin, user] = add_admin_and_user(node);
+    let cli = |token: &str, line: &str| cli_as(node, token, line);
     let rescue = format!("cluster rescue --data {data}");
     assert_success(&cli(&user, &format!("{rescue} --with-doubtful")));
     assert_eq!(assert_success(&cli(&user, "get carts alice")).trim(), "apple");
-    assert_success(&cli(&user, "delete carts alice"));
+    // Unlike a tombstone, the new value is never collected.
+    let context = json(&cli(&user, "get carts alice --json"))["context"].clone();
+    let context = context.as_str().expect("a context");
+    assert_success(&cli(&user, &format!("put carts alice pear --context {context}")));
     for token in [&user, &admin] {
         let output = assert_success(&cli(token, &format!("{rescue} --with-doubtful")));
         assert!(output.contains("restored: 0;"), "{output}");
     }
+    assert_success(&cli(&user, "delete carts alice"));
     let limited =
         assert_success(&cli(&admin, "user add bob --token --grant all:carts --grant monitor"));
     let output = cli(&limited, &rescue);

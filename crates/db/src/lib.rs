@@ -55,7 +55,7 @@ pub use node::{KeyLock, Node};
 pub use objects::{Idempotency, Mutation, MutationOutcome, Preconditions, Put};
 pub use regions::ConfirmedReads;
 pub use rescue::{
-    DoubtfulPolicy, EarlierCopy, ReplicaSummary, RescueOutcome, VersionVerdict, classify_version,
+    DoubtfulPolicy, Receipt, ReplicaSummary, RescueOutcome, VersionVerdict, classify_version,
 };
 pub use scan::{Scan, Throttle, ThrottledScan};
 pub use strong::{Draft, Watch};

@@ -8,7 +8,7 @@
 //! result, an increment counts only once even if it is rescued repeatedly, and a value that the cluster has deleted
 //! stays deleted. Strong keys, and plain values for older nodes, are restored as new writes ([`classify_version`]).
 //!
-//! No vector links such a copy to its original. So the command keeps a receipt for it ([`EarlierCopy`]); otherwise a later
+//! No vector links such a copy to its original. So the command keeps a receipt for it ([`Receipt`]); otherwise a later
 //! rescue would bring the value back after a client has deleted the copy.
 
 use stator_core::object::{Cell, ConflictRule, ObjectKey, ObjectState, Sibling, Writer};
@@ -17,7 +17,7 @@ use stator_core::protocol::request::GetResponse;
 use stator_core::replica::may_have_collected;
 use stator_core::time::{Stamp, WallTime};
 use stator_core::types::{Change, Head, Seen, member_value};
-use stator_core::version::VersionVector;
+use stator_core::version::{Dot, VersionVector};
 
 use crate::typed::{put, retry};
 use crate::{Db, Error};
@@ -48,17 +48,37 @@ pub struct ReplicaSummary {
     pub round: CollectRound,
     /// The writes that the replica has seen.
     pub vector: VersionVector,
-    /// When its newest version was written, if it has any.
-    pub last_written_at: Option<WallTime>,
+    /// Its values and tombstones, each with the time of its write.
+    pub versions: Vec<(Dot, WallTime)>,
 }
 
-/// Whether an earlier rescue has copied a version under a new dot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EarlierCopy {
-    None,
-    /// That rescue was interrupted, or its receipts can't be read.
-    Possible,
-    Made,
+impl ReplicaSummary {
+    /// The writes that any of the replicas has seen.
+    pub fn joined_vector(replicas: &[Self]) -> VersionVector {
+        let entries = replicas.iter().flat_map(|replica| replica.vector.entries());
+        VersionVector::from_entries(entries.copied())
+    }
+}
+
+/// The record that a rescue has copied a row's values under new dots.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Receipt {
+    /// The row's vector, so that the copies also stand for the versions that the row had replaced.
+    pub vector: VersionVector,
+    /// The row's versions that weren't copied.
+    pub skipped: Vec<Dot>,
+    /// When the row's newest version was written.
+    pub written_at: WallTime,
+    /// The cluster's vector after the copies if the receipt is finished, and otherwise before them.
+    pub cluster: VersionVector,
+    /// A rescue that fails or is interrupted leaves its receipt unfinished.
+    pub is_finished: bool,
+}
+
+impl Receipt {
+    pub fn covers(&self, dot: Dot) -> bool {
+        self.vector.covers(dot) && !self.skipped.contains(&dot)
+    }
 }
 
 /// Whether a plain object's version from a removed node can be restored.
@@ -68,27 +88,58 @@ pub enum VersionVerdict {
     Known,
     /// The cluster may have deleted a copy of the version, or the version itself and then its tombstone.
     Doubtful,
+    /// The cluster's last write is either a client's, which must stay, or an interrupted rescue's copy of an older version.
+    Ambiguous,
     Restore,
 }
 
-/// Decides whether to restore a version of the removed node's `row`.
+/// Decides whether to restore a version of the removed node's `row`. `receipts` is `None` if they can't be read.
 pub fn classify_version(
     version: &Sibling,
     row: &Seen,
-    copy: EarlierCopy,
+    receipts: Option<&[Receipt]>,
     replicas: &[ReplicaSummary],
 ) -> VersionVerdict {
-    let is_seen = replicas.iter().any(|replica| replica.vector.covers(version.dot));
-    let is_overwritten = row.state.rule() == ConflictRule::LastWriteWins
-        && replicas.iter().any(|replica| replica.last_written_at >= Some(version.stamp.wall()));
+    let (cluster, row_vector) = (ReplicaSummary::joined_vector(replicas), row.state.vector());
+    let (is_readable, receipts) = (receipts.is_some(), receipts.unwrap_or_default());
+    let covering = || receipts.iter().filter(|receipt| receipt.covers(version.dot));
+    let finished = || covering().filter(|receipt| receipt.is_finished);
+    let may_have_copied =
+        |receipt: &Receipt| !receipt.is_finished && !receipt.cluster.includes(&cluster);
+    if cluster.covers(version.dot) || finished().any(|receipt| cluster.includes(&receipt.cluster)) {
+        return VersionVerdict::Known;
+    }
+    if row.state.rule() == ConflictRule::LastWriteWins {
+        // A renewal has the time of the version that it replaces, so times decide only between concurrent writes.
+        let written_at = version.stamp.wall();
+        let is_later = |receipt: &Receipt| {
+            !row_vector.includes(&receipt.vector) && receipt.written_at >= written_at
+        };
+        // A copy ranks as its original.
+        let outranks = |&(dot, time): &(Dot, WallTime)| {
+            let is_copy = |receipt: &&Receipt| receipt.is_finished && receipt.cluster.covers(dot);
+            let mut originals = receipts.iter().filter(is_copy).peekable();
+            if originals.peek().is_some() {
+                originals.any(is_later)
+            } else {
+                !row_vector.covers(dot) && time >= written_at
+            }
+        };
+        if replicas.iter().flat_map(|replica| &replica.versions).any(outranks) {
+            let is_ambiguous = receipts.iter().any(|receipt| {
+                may_have_copied(receipt) && !receipt.covers(version.dot) && !is_later(receipt)
+            });
+            return if is_ambiguous { VersionVerdict::Ambiguous } else { VersionVerdict::Known };
+        }
+    }
+    // The cluster forgets a copy by collecting its tombstone, but also by losing the partition.
+    let is_forgotten = finished().next().is_some();
     // A copy is a write that the removed node never saw.
-    let may_have_deleted = |replica: &ReplicaSummary| {
-        may_have_collected(CollectRound(row.round), replica.round)
-            || copy == EarlierCopy::Possible && !row.state.vector().includes(&replica.vector)
-    };
-    if is_seen || is_overwritten || copy == EarlierCopy::Made {
-        VersionVerdict::Known
-    } else if replicas.iter().any(may_have_deleted) {
+    let may_have_copy =
+        (!is_readable || covering().any(may_have_copied)) && !row_vector.includes(&cluster);
+    let has_collected =
+        replicas.iter().any(|replica| may_have_collected(CollectRound(row.round), replica.round));
+    if is_forgotten || may_have_copy || has_collected {
         VersionVerdict::Doubtful
     } else {
         VersionVerdict::Restore

@@ -13,21 +13,21 @@ use futures_util::{StreamExt, stream};
 use serde::Serialize;
 use stator_backup::restore::raise_versions;
 use stator_client::{
-    Client, ClientError, Conditions, Decided, Expiry, Fetched, ObjectName, ReplicaDocument,
-    RequestOptions, RescueRequest, RescueResponse, RingClient, RingOptions, StoredValue,
-    VersionDocument,
+    Client, ClientError, Conditions, Decided, EntryDocument, Expiry, Fetched, ObjectName,
+    ReplicaDocument, RequestOptions, RescueRequest, RescueResponse, RingClient, RingOptions,
+    StoredValue, VersionDocument,
 };
 use stator_core::object::{Cell, ConflictRule, ObjectKey, ObjectState, Sibling, Value};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::time::WallTime;
 use stator_core::types::{Head, Seen, member_value};
 use stator_core::version::{Dot, VersionVector};
-use stator_db::{EarlierCopy, ReplicaSummary, VersionVerdict, classify_version};
+use stator_db::{Receipt, ReplicaSummary, VersionVerdict, classify_version};
 use stator_node::{OfflineObject, OfflineStore};
 use stator_tool::owners::Owners;
 use tokio::sync::Mutex;
 
-use self::receipts::{Receipt, Receipts};
+use self::receipts::Receipts;
 use crate::cli::Connection;
 use crate::commands::files;
 use crate::failure::{CommandResult, Exit, Failure};
@@ -39,6 +39,8 @@ const CONCURRENCY: usize = 16;
 const MAX_LISTED_FAILURES: usize = 20;
 const MAY_BE_COUNTED: &str =
     "the cluster's counter may already include its increments: check it by hand";
+const COPIED_ANOTHER_VALUE: &str =
+    "an earlier rescue has copied another value of this key: check it by hand";
 
 #[derive(Default, Serialize)]
 struct Totals {
@@ -110,7 +112,7 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
     let now = wall_time(SystemTime::now());
     let ring = RingClient::pinned(RingOptions::new(client.endpoint().clone()));
     let rescue = Rescue {
-        receipts: Receipts::new(client.clone()),
+        receipts: Receipts::new(&client).await?,
         client,
         ring,
         owners,
@@ -179,12 +181,32 @@ struct RescueCounts {
     doubtful: u64,
 }
 
-/// A live plain value of a row.
-struct Version<'a> {
-    sibling: &'a Sibling,
-    value: &'a Value,
-    receipt: Option<Receipt>,
-    copy: EarlierCopy,
+/// A row with live plain values.
+#[derive(Clone)]
+struct PlainRow<'a> {
+    object: &'a OfflineObject,
+    state: &'a ObjectState,
+    versions: Vec<(&'a Sibling, &'a Value)>,
+    /// Absent without access to them.
+    receipts: Option<Vec<Receipt>>,
+}
+
+impl PlainRow<'_> {
+    /// Whether the verdicts must be renewed after the attempt to write `started`.
+    fn is_outdated_by(&self, current: Option<&[Receipt]>, started: &Receipt) -> bool {
+        let Some(known) = &self.receipts else { return false };
+        // Another rescue may have added one. If receipts can't be written, their absence doesn't rule out an earlier copy.
+        let is_new = |receipt| receipt != started && !known.contains(receipt);
+        current.map_or(known.is_empty(), |current| current.iter().any(is_new))
+    }
+
+    fn classify(&self, replicas: &[ReplicaSummary]) -> Vec<VersionVerdict> {
+        let row = Seen { round: self.object.round, generation: None, state: self.state.clone() };
+        let versions = self.versions.iter();
+        versions
+            .map(|(sibling, _)| classify_version(sibling, &row, self.receipts.as_deref(), replicas))
+            .collect()
+    }
 }
 
 impl Rescue {
@@ -219,32 +241,43 @@ impl Rescue {
             return Ok(RescueCounts::default());
         }
         let state = object.state.as_ref().map_err(Clone::clone)?;
-        let versions = self.live_versions(&object.key, state).await?;
-        let has_receipt = |copy| versions.iter().any(|version| version.copy == copy);
-        if has_typed_value(object, state, self.now) {
+        let live = |sibling| Some((sibling, Sibling::live(sibling, self.now)?));
+        let versions: Vec<_> = state.siblings().iter().filter_map(live).collect();
+        let is_typed = has_typed_value(object, state, self.now);
+        if versions.is_empty() && !is_typed {
+            return self.put_fence(name, object.fence).await;
+        }
+        let is_last_write_wins = state.rule() == ConflictRule::LastWriteWins;
+        let receipts =
+            if self.keeps_receipts(&object.key) && (!versions.is_empty() || is_last_write_wins) {
+                self.receipts.read(&object.key).await?
+            } else {
+                Some(Vec::new())
+            };
+        let has_receipts = receipts.as_ref().is_some_and(|receipts| !receipts.is_empty());
+        if is_typed {
             if self.is_foreign && self.may_count_twice(name, &object.key, state).await? {
                 return Err(MAY_BE_COUNTED.to_owned());
             }
+            // The copy has a new time, so it would hide the merged row.
+            if has_receipts && is_last_write_wins {
+                return Err(COPIED_ANOTHER_VALUE.to_owned());
+            }
             // The merge would include the plain values beside the typed one.
-            if !self.with_doubtful
-                && (has_receipt(EarlierCopy::Made) || has_receipt(EarlierCopy::Possible))
-            {
+            if !self.with_doubtful && !versions.is_empty() && (has_receipts || receipts.is_none()) {
                 return Ok(RescueCounts { restored: 0, doubtful: 1 });
             }
             return self.count_merge(self.merge(object, state).await);
         }
-        if versions.is_empty() {
-            return self.put_fence(name, object.fence).await;
-        }
+        let row = PlainRow { object, state, versions, receipts };
         // The expiry of a typed value beside it must not reach the cluster's. Nor may a conflict rule that drops siblings.
-        let mut can_merge = !self.is_foreign
-            && (history.is_last_write_wins || state.rule() != ConflictRule::LastWriteWins)
-            && !object.key.bucket().is_strong()
+        let mut can_merge = self.keeps_receipts(&object.key)
+            && (history.is_last_write_wins || !is_last_write_wins)
             && Head::from_state(state).value.is_none()
-            && !has_receipt(EarlierCopy::Made);
-        if can_merge && has_receipt(EarlierCopy::Possible) && !self.with_doubtful {
-            let (verdicts, _) = self.classify(name, object, state, &versions).await?;
-            can_merge = !verdicts.contains(&VersionVerdict::Doubtful);
+            && !has_receipts;
+        if can_merge && row.receipts.is_none() && !self.with_doubtful {
+            can_merge =
+                !row.classify(&self.replicas(name).await?).contains(&VersionVerdict::Doubtful);
         }
         if can_merge {
             match self.merge(object, state).await {
@@ -254,57 +287,28 @@ impl Rescue {
                 response => return self.count_merge(response),
             }
         }
-        self.copy_versions(name, object, state, &versions).await
+        self.copy_versions(name, &row).await
     }
 
-    async fn live_versions<'a>(
-        &self,
-        key: &ObjectKey,
-        state: &'a ObjectState,
-    ) -> Result<Vec<Version<'a>>, String> {
-        let mut versions = Vec::new();
-        for sibling in state.siblings() {
-            let Some(value) = sibling.live(self.now) else { continue };
-            // A strong key is never copied twice, and another cluster's objects would double in number.
-            let receipt = (!self.is_foreign && !key.bucket().is_strong())
-                .then(|| Receipt::new(key, sibling.dot));
-            let copy = match &receipt {
-                Some(receipt) => self.receipts.read(receipt).await?,
-                None => EarlierCopy::None,
-            };
-            versions.push(Version { sibling, value, receipt, copy });
-        }
-        Ok(versions)
+    /// A strong key is never copied twice, nor is a member ever copied. Another cluster's objects would double in number.
+    fn keeps_receipts(&self, key: &ObjectKey) -> bool {
+        !self.is_foreign && !key.bucket().is_strong() && !key.is_member()
     }
 
-    /// Returns a verdict for each version, and whether any owner has a value or a tombstone.
-    async fn classify(
-        &self,
-        name: ObjectName<'_>,
-        object: &OfflineObject,
-        state: &ObjectState,
-        versions: &[Version<'_>],
-    ) -> Result<(Vec<VersionVerdict>, bool), String> {
-        let replicas = self.owners.copies(name).await?;
-        let summaries: Vec<_> = replicas.iter().map(summarize).collect::<Result<_, _>>()?;
-        let row = Seen { round: object.round, generation: None, state: state.clone() };
-        let verdicts = versions
-            .iter()
-            .map(|version| classify_version(version.sibling, &row, version.copy, &summaries));
-        Ok((verdicts.collect(), replicas.iter().any(|replica| replica.state.is_some())))
+    async fn replicas(&self, name: ObjectName<'_>) -> Result<Vec<ReplicaSummary>, String> {
+        self.owners.copies(name).await?.iter().map(summarize).collect()
     }
 
     /// Restores values as new writes.
     async fn copy_versions(
         &self,
         name: ObjectName<'_>,
-        object: &OfflineObject,
-        state: &ObjectState,
-        versions: &[Version<'_>],
+        row: &PlainRow<'_>,
     ) -> Result<RescueCounts, String> {
-        let mut counts = RescueCounts::default();
-        let (verdicts, has_state) = self.classify(name, object, state, versions).await?;
-        for (Version { value, receipt, .. }, verdict) in versions.iter().zip(verdicts) {
+        let PlainRow { object, state, .. } = row;
+        let replicas = self.replicas(name).await?;
+        let (mut values, mut skipped) = (Vec::new(), Vec::new());
+        for (&(sibling, value), verdict) in row.versions.iter().zip(row.classify(&replicas)) {
             match verdict {
                 // A restore writes old values with new times.
                 VersionVerdict::Known
@@ -316,8 +320,9 @@ impl Rescue {
                     );
                 }
                 VersionVerdict::Known => {}
+                VersionVerdict::Ambiguous => return Err(COPIED_ANOTHER_VALUE.to_owned()),
                 // For example, a write that failed on the removed node can be later than the key's last acknowledged one.
-                _ if object.key.bucket().is_strong() && has_state => {
+                _ if object.key.bucket().is_strong() && self.has_state(name).await? => {
                     return Err(
                         "the cluster has another state of this strong key: check it by hand"
                             .to_owned(),
@@ -326,16 +331,34 @@ impl Rescue {
                 VersionVerdict::Doubtful
                     if !self.with_doubtful && !self.has_copy(name, value).await? =>
                 {
-                    counts.doubtful += 1;
+                    skipped.push(sibling.dot);
                 }
-                VersionVerdict::Doubtful | VersionVerdict::Restore => {
-                    let put = self.put(name, value, object.fence);
-                    let is_stored = match receipt {
-                        Some(receipt) => self.receipts.record(receipt, put).await?,
-                        None => put.await?,
-                    };
-                    counts.restored += u64::from(is_stored);
-                }
+                VersionVerdict::Doubtful | VersionVerdict::Restore => values.push(value),
+            }
+        }
+        let mut counts = RescueCounts { restored: 0, doubtful: skipped.len() as u64 };
+        let needs_receipt = !values.is_empty() && self.keeps_receipts(&object.key);
+        let (vector, written_at) = (state.vector().clone(), state.newest_stamp().wall());
+        let cluster = ReplicaSummary::joined_vector(&replicas);
+        let started = Receipt { vector, skipped, written_at, cluster, is_finished: false };
+        // Written first, in case the command is interrupted after a copy.
+        let has_receipt = needs_receipt && self.receipts.write(&object.key, &started).await?;
+        if needs_receipt {
+            let receipts = if has_receipt { self.receipts.read(&object.key).await? } else { None };
+            if row.is_outdated_by(receipts.as_deref(), &started) {
+                return Box::pin(self.copy_versions(name, &PlainRow { receipts, ..row.clone() }))
+                    .await;
+            }
+        }
+        for value in values {
+            counts.restored += u64::from(self.put(name, value, object.fence).await?);
+        }
+        if has_receipt {
+            let cluster = ReplicaSummary::joined_vector(&self.replicas(name).await?);
+            // If only fallbacks have the copy, its dot is unknown, and the receipt stays unfinished.
+            if counts.restored == 0 || !started.cluster.includes(&cluster) {
+                let finished = Receipt { cluster, is_finished: true, ..started };
+                self.receipts.write(&object.key, &finished).await?;
             }
         }
         Ok(counts)
@@ -526,18 +549,21 @@ fn has_typed_value(object: &OfflineObject, state: &ObjectState, now: WallTime) -
 /// Parses a replica's report. Fails on any invalid entry, since ignoring one could resurrect deleted data.
 fn summarize(replica: &ReplicaDocument) -> Result<ReplicaSummary, String> {
     let invalid = |text: &str| format!("{} reported an invalid version: {text:?}", replica.name);
-    let (mut vector, mut last_written_at) = (VersionVector::new(), None);
+    let parse_dot = |entry: &EntryDocument| -> Result<Dot, String> {
+        let actor = entry.actor.parse().map_err(|_| invalid(&entry.actor))?;
+        Ok(Dot { actor, counter: entry.counter })
+    };
+    let (mut vector, mut versions) = (VersionVector::new(), Vec::new());
     if let Some(state) = &replica.state {
         for entry in &state.vector {
-            let actor = entry.actor.parse().map_err(|_| invalid(&entry.actor))?;
-            vector.observe(Dot { actor, counter: entry.counter });
+            vector.observe(parse_dot(entry)?);
         }
-        for VersionDocument { written_at, .. } in &state.siblings {
+        for VersionDocument { dot, written_at, .. } in &state.siblings {
             let time = humantime::parse_rfc3339(written_at).map_err(|_| invalid(written_at))?;
-            last_written_at = last_written_at.max(Some(wall_time(time)));
+            versions.push((parse_dot(dot)?, wall_time(time)));
         }
     }
-    Ok(ReplicaSummary { round: CollectRound(replica.round), vector, last_written_at })
+    Ok(ReplicaSummary { round: CollectRound(replica.round), vector, versions })
 }
 
 fn wall_time(time: SystemTime) -> WallTime {
@@ -604,10 +630,11 @@ mod tests {
     #[test]
     fn summarize_parses_ids_and_times_strictly() {
         let times = ["1970-01-01T00:00:09.250Z", "1970-01-01T00:00:01.000Z"];
+        let dot = Dot { actor: ActorId::new(0x1f), counter: 3 };
         let expected = ReplicaSummary {
             round: CollectRound(4),
             vector: VersionVector::from_entries([(ActorId::new(0x1f), 3)]),
-            last_written_at: Some(WallTime::from_millis(9_250)),
+            versions: [9_250, 1_000].map(|millis| (dot, WallTime::from_millis(millis))).into(),
         };
         assert_eq!(summarize(&replica("000000000000001f", &times)), Ok(expected));
         assert!(summarize(&replica("n1", &times)).is_err());

@@ -2,22 +2,35 @@ use stator_core::identity::ActorId;
 use stator_core::object::ConflictRule::{LastWriteWins, Siblings};
 use stator_core::object::Content;
 use stator_core::object::context::Context;
-use stator_core::version::Dot;
 
-use super::VersionVerdict::{Doubtful, Known, Restore};
+use super::VersionVerdict::{Ambiguous, Doubtful, Known, Restore};
 use super::*;
 
-/// Classifies write 3 of actor 7, made at 5,000 ms, from a node that was removed in round 4.
-fn classify(rule: ConflictRule, replicas: &[ReplicaSummary]) -> VersionVerdict {
-    let dot = Dot { actor: ActorId::new(7), counter: 3 };
+const REMOVED: u64 = 7;
+const CLUSTER: u64 = 8;
+
+fn dot(actor: u64, counter: u64) -> Dot {
+    Dot { actor: ActorId::new(actor), counter }
+}
+
+fn vector(actor: u64, counter: u64) -> VersionVector {
+    VersionVector::from_entries([(ActorId::new(actor), counter)])
+}
+
+/// Classifies write 3 of the removed node, made at 5,000 ms. The node was removed in round 4.
+fn classify(
+    rule: ConflictRule,
+    receipts: &[Receipt],
+    replicas: &[ReplicaSummary],
+) -> VersionVerdict {
     let stamp = Stamp::at(WallTime::from_millis(5_000));
-    let (version, mut state) =
-        (Sibling { dot, stamp, content: Content::Tombstone }, ObjectState::default());
+    let version = Sibling { dot: dot(REMOVED, 3), stamp, content: Content::Tombstone };
+    let mut state = ObjectState::default();
     state.write(rule, &Context::default(), version.clone());
     classify_version(
         &version,
         &Seen { round: 4, generation: None, state },
-        EarlierCopy::None,
+        Some(receipts),
         replicas,
     )
 }
@@ -26,35 +39,94 @@ fn empty(round: u64) -> ReplicaSummary {
     ReplicaSummary {
         round: CollectRound(round),
         vector: VersionVector::new(),
-        last_written_at: None,
+        versions: Vec::new(),
+    }
+}
+
+/// A replica in round 4 that has one version.
+fn replica(actor: u64, counter: u64, millis: u64) -> ReplicaSummary {
+    let versions = vec![(dot(actor, counter), WallTime::from_millis(millis))];
+    ReplicaSummary { vector: vector(actor, counter), versions, ..empty(4) }
+}
+
+/// The receipt for a row whose copy became the cluster's write 1.
+fn receipt(actor: u64, counter: u64, millis: u64) -> Receipt {
+    Receipt {
+        vector: vector(actor, counter),
+        skipped: Vec::new(),
+        written_at: WallTime::from_millis(millis),
+        cluster: vector(CLUSTER, 1),
+        is_finished: true,
     }
 }
 
 #[test]
 fn version_seen_by_any_replica_is_known() {
-    let seen = |actor, counter| ReplicaSummary {
-        vector: VersionVector::from_entries([(ActorId::new(actor), counter)]),
-        ..empty(4)
-    };
-    assert_eq!(classify(Siblings, &[empty(9), seen(7, 3)]), Known);
-    assert_eq!(classify(Siblings, &[seen(7, 2), seen(8, 3)]), Restore);
+    assert_eq!(classify(Siblings, &[], &[empty(9), replica(REMOVED, 3, 0)]), Known);
+    assert_eq!(classify(Siblings, &[], &[replica(REMOVED, 2, 0), replica(CLUSTER, 3, 0)]), Restore);
 }
 
 #[test]
 fn unseen_version_is_doubtful_after_later_round() {
-    assert_eq!(classify(Siblings, &[empty(3), empty(4)]), Restore);
-    assert_eq!(classify(Siblings, &[empty(4), empty(5)]), Doubtful);
+    assert_eq!(classify(Siblings, &[], &[empty(3), empty(4)]), Restore);
+    assert_eq!(classify(Siblings, &[], &[empty(4), empty(5)]), Doubtful);
 }
 
 #[test]
 fn later_write_supersedes_only_with_last_write_wins() {
-    let written_at = |millis| {
-        [
-            empty(4),
-            ReplicaSummary { last_written_at: Some(WallTime::from_millis(millis)), ..empty(4) },
-        ]
+    let written_at = |millis| [empty(4), replica(CLUSTER, 1, millis)];
+    assert_eq!(classify(LastWriteWins, &[], &written_at(4_999)), Restore);
+    assert_eq!(classify(LastWriteWins, &[], &written_at(5_000)), Known);
+    assert_eq!(classify(Siblings, &[], &written_at(9_000)), Restore);
+}
+
+#[test]
+fn renewal_replaces_version_of_same_time() {
+    assert_eq!(classify(LastWriteWins, &[], &[replica(REMOVED, 2, 5_000)]), Restore);
+}
+
+#[test]
+fn receipt_covers_replaced_versions_but_not_skipped_ones() {
+    let (newer, deleted) = (receipt(REMOVED, 4, 6_000), [replica(CLUSTER, 2, 9_000)]);
+    let skipping = Receipt { skipped: vec![dot(REMOVED, 3)], ..newer.clone() };
+    assert_eq!(classify(Siblings, &[newer], &deleted), Known);
+    assert_eq!(classify(Siblings, &[skipping], &deleted), Restore);
+}
+
+#[test]
+fn forgotten_copy_is_doubtful() {
+    for replica in [empty(4), replica(9, 1, 0)] {
+        assert_eq!(classify(Siblings, &[receipt(REMOVED, 3, 5_000)], &[replica]), Doubtful);
+    }
+}
+
+#[test]
+fn copy_ranks_as_its_original() {
+    let beside_copy = |receipt| classify(LastWriteWins, &[receipt], &[replica(CLUSTER, 1, 9_000)]);
+    assert_eq!(beside_copy(receipt(REMOVED, 2, 5_000)), Restore);
+    assert_eq!(beside_copy(receipt(9, 1, 4_999)), Restore);
+    assert_eq!(beside_copy(receipt(9, 1, 5_000)), Known);
+    let overwritten = [replica(CLUSTER, 2, 9_500)];
+    assert_eq!(classify(LastWriteWins, &[receipt(REMOVED, 2, 5_000)], &overwritten), Known);
+}
+
+#[test]
+fn interrupted_copy_of_older_version_is_ambiguous() {
+    let after_interrupting = |counter| {
+        let receipt = Receipt {
+            cluster: VersionVector::new(),
+            is_finished: false,
+            ..receipt(REMOVED, counter, 5_000)
+        };
+        classify(LastWriteWins, &[receipt], &[replica(CLUSTER, 1, 9_000)])
     };
-    assert_eq!(classify(LastWriteWins, &written_at(4_999)), Restore);
-    assert_eq!(classify(LastWriteWins, &written_at(5_000)), Known);
-    assert_eq!(classify(Siblings, &written_at(9_000)), Restore);
+    assert_eq!([2, 3].map(after_interrupting), [Ambiguous, Known]);
+}
+
+#[test]
+fn failed_copy_is_repeated_unless_key_was_written_since() {
+    let failed = [Receipt { is_finished: false, ..receipt(REMOVED, 3, 5_000) }];
+    let verdicts =
+        [1, 2].map(|counter| classify(Siblings, &failed, &[replica(CLUSTER, counter, 0)]));
+    assert_eq!(verdicts, [Restore, Doubtful]);
 }

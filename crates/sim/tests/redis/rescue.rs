@@ -12,8 +12,7 @@ use stator_core::protocol::query::{Query, QueryId};
 use stator_core::protocol::request::{GetResponse, NewValue, Precedence};
 use stator_core::types::{Change, Edit};
 use stator_db::{
-    Db, DoubtfulPolicy, EarlierCopy, ReplicaSummary, RescueOutcome, VersionVerdict,
-    classify_version,
+    Db, DoubtfulPolicy, Receipt, ReplicaSummary, RescueOutcome, VersionVerdict, classify_version,
 };
 use stator_redis::Reply;
 
@@ -110,19 +109,30 @@ fn deleted_copy_of_earlier_rescue_stays_deleted() {
         run_now(db(node).put_row(cart.clone(), None, value, Precedence::Newest));
     };
     let read = |node: &SingleNode| run_now(db(node).get_row(cart.clone()));
-    let verdicts = || {
+    let verdict = |receipts: Option<&[Receipt]>| {
         let (row, GetResponse { state, round, .. }) =
             (read(&pair.removed).seen(), read(&pair.cluster));
         let replicas =
-            [ReplicaSummary { round, vector: state.vector().clone(), last_written_at: None }];
-        [EarlierCopy::None, EarlierCopy::Possible, EarlierCopy::Made]
-            .map(|copy| classify_version(&row.state.siblings()[0], &row, copy, &replicas))
+            [ReplicaSummary { round, vector: state.vector().clone(), versions: Vec::new() }];
+        classify_version(&row.state.siblings()[0], &row, receipts, &replicas)
     };
     put(&pair.removed, "apple");
-    assert_eq!(verdicts(), [Restore, Restore, Known]);
+    let started = [Receipt {
+        vector: read(&pair.removed).state.vector().clone(),
+        skipped: Vec::new(),
+        written_at: read(&pair.removed).state.newest_stamp().wall(),
+        cluster: read(&pair.cluster).state.vector().clone(),
+        is_finished: false,
+    }];
+    assert_eq!([Some(&[][..]), None, Some(&started)].map(verdict), [Restore; 3]);
     put(&pair.cluster, "apple");
+    let cluster = read(&pair.cluster).state.vector().clone();
+    let finished = [Receipt { cluster, is_finished: true, ..started[0].clone() }];
     run_now(db(&pair.cluster).delete(cart.clone(), read(&pair.cluster).context));
-    assert_eq!(verdicts(), [Restore, Doubtful, Known]);
+    assert_eq!(
+        [None, Some(&started[..]), Some(&finished)].map(verdict),
+        [Doubtful, Doubtful, Known]
+    );
 }
 
 #[test]

@@ -1,32 +1,61 @@
-//! Receipts for the values that a rescue has copied under a new version. They are objects in the cluster, so that the
-//! rescue of another node finds them too.
+//! Stores the receipts for rows that a rescue has copied under new versions. They are objects in the cluster, so that the
+//! rescue of another node finds them too. One object lists all receipts of a rescued key.
 
+use std::fmt::Display;
 use std::sync::Once;
 
-use bytes::Bytes;
-use stator_client::{Client, ClientError, Fetched, NewObject, ObjectName, RequestOptions};
+use serde::{Deserialize, Serialize};
+use stator_client::{
+    BucketSettings, Client, ClientError, Context, Fetched, NewObject, ObjectName, RequestOptions,
+};
+use stator_core::identity::ActorId;
 use stator_core::object::ObjectKey;
 use stator_core::quorum::{Level, QuorumOptions};
-use stator_core::version::Dot;
-use stator_db::EarlierCopy;
+use stator_core::time::WallTime;
+use stator_core::version::{Dot, VersionVector};
+use stator_db::Receipt;
 
 const BUCKET: &str = "stator.rescued";
-/// Written before the copy, in case the command is interrupted after it.
-const STARTED: &[u8] = b"started";
-const COPIED: &[u8] = b"copied";
+/// Short enough for a small `max_key_bytes`.
+const KEY_LEN: usize = 32;
 
-/// The key of one version's receipt.
-pub(super) struct Receipt(String);
+/// A receipt's stored form. Each pair is an actor and a counter.
+#[derive(Serialize, Deserialize)]
+struct ReceiptDocument {
+    vector: Vec<(u64, u64)>,
+    skipped: Vec<(u64, u64)>,
+    written_at_millis: u64,
+    cluster: Vec<(u64, u64)>,
+    is_finished: bool,
+}
 
-impl Receipt {
-    pub(super) fn new(key: &ObjectKey, dot: Dot) -> Self {
-        // The object's name may already have the maximum length.
-        let object = blake3::hash(key.store_key().as_bytes());
-        Self(format!("{object}/{}/{}", dot.actor, dot.counter))
+impl From<&Receipt> for ReceiptDocument {
+    fn from(receipt: &Receipt) -> Self {
+        let pairs = |vector: &VersionVector| {
+            vector.entries().iter().map(|(actor, counter)| (actor.get(), *counter)).collect()
+        };
+        Self {
+            vector: pairs(&receipt.vector),
+            skipped: receipt.skipped.iter().map(|dot| (dot.actor.get(), dot.counter)).collect(),
+            written_at_millis: receipt.written_at.as_millis(),
+            cluster: pairs(&receipt.cluster),
+            is_finished: receipt.is_finished,
+        }
     }
+}
 
-    fn name(&self) -> ObjectName<'_> {
-        ObjectName { bucket: BUCKET.as_bytes(), key: self.0.as_bytes() }
+impl From<ReceiptDocument> for Receipt {
+    fn from(document: ReceiptDocument) -> Self {
+        let entry = |(actor, counter)| (ActorId::new(actor), counter);
+        let vector = |pairs: Vec<_>| VersionVector::from_entries(pairs.into_iter().map(entry));
+        let skipped = document.skipped.into_iter().map(entry);
+        Self {
+            vector: vector(document.vector),
+            skipped: skipped.map(|(actor, counter)| Dot { actor, counter }).collect(),
+            written_at: WallTime::from_millis(document.written_at_millis),
+            cluster: vector(document.cluster),
+            is_finished: document.is_finished,
+        }
     }
 }
 
@@ -36,61 +65,99 @@ pub(super) struct Receipts {
 }
 
 impl Receipts {
-    pub(super) const fn new(client: Client) -> Self {
-        Self { client, warning: Once::new() }
+    pub(super) async fn new(client: &Client) -> Result<Self, ClientError> {
+        // Quorums count within a region, and the next rescue may run in another. Earlier releases refuse the option.
+        let client = if client.regions().await?.len() > 1 {
+            Client::new(client.endpoint().clone().with_region_confirms(Level::All))
+        } else {
+            client.clone()
+        };
+        Ok(Self { client, warning: Once::new() })
     }
 
-    pub(super) async fn read(&self, receipt: &Receipt) -> Result<EarlierCopy, String> {
-        let options = options();
-        let is_copied =
-            match stator_backup::retry(|| self.client.get(receipt.name(), &options)).await {
-                Ok(Fetched::NotFound { .. }) => return Ok(EarlierCopy::None),
-                Ok(Fetched::Object(object)) => object.value == COPIED,
-                Ok(Fetched::Siblings(object)) => {
-                    object.siblings.iter().any(|sibling| sibling.value == COPIED)
-                }
-                Err(error) => self.tolerate_denial(&error).map(|()| false)?,
-            };
-        Ok(if is_copied { EarlierCopy::Made } else { EarlierCopy::Possible })
+    /// Returns an object's receipts, or `None` without access to them.
+    pub(super) async fn read(&self, key: &ObjectKey) -> Result<Option<Vec<Receipt>>, String> {
+        Ok(self.fetch(&receipts_key(key)).await?.map(|(receipts, _)| receipts))
     }
 
-    /// Runs `copy`, and records its start and its success.
-    pub(super) async fn record<T>(
-        &self,
-        receipt: &Receipt,
-        copy: impl Future<Output = Result<T, String>>,
-    ) -> Result<T, String> {
-        self.write(receipt, STARTED).await?;
-        let result = copy.await?;
-        self.write(receipt, COPIED).await?;
-        Ok(result)
-    }
-
-    async fn write(&self, receipt: &Receipt, stage: &'static [u8]) -> Result<(), String> {
-        let (object, options) =
-            (NewObject { value: Bytes::from_static(stage), ..NewObject::default() }, options());
-        let result = stator_backup::retry(|| {
-            self.client.put(receipt.name(), object.clone(), None, &options)
-        })
-        .await;
-        result.map(drop).or_else(|error| self.tolerate_denial(&error))
-    }
-
-    /// Earlier releases needed no permission for this bucket, so its lack is only a warning.
-    fn tolerate_denial(&self, error: &ClientError) -> Result<(), String> {
-        if !matches!(error, ClientError::Problem(problem) if problem.status == 403) {
-            return Err(format!(
-                "its receipt in the bucket {BUCKET} can't be read or written: {error}"
-            ));
+    /// Adds a receipt, and returns whether that was allowed. A finished one replaces the unfinished ones for its versions.
+    pub(super) async fn write(&self, key: &ObjectKey, receipt: &Receipt) -> Result<bool, String> {
+        let key = receipts_key(key);
+        let Some((mut receipts, context)) = self.fetch(&key).await? else { return Ok(false) };
+        receipts.retain(|other| {
+            let is_same_row = other.vector == receipt.vector && other.skipped == receipt.skipped;
+            other != receipt && !(is_same_row && receipt.is_finished && !other.is_finished)
+        });
+        let documents: Vec<ReceiptDocument> =
+            receipts.iter().chain([receipt]).map(ReceiptDocument::from).collect();
+        let value = serde_json::to_vec(&documents).map_err(unavailable)?.into();
+        let (object, options) = (NewObject { value, ..NewObject::default() }, options());
+        let put = || self.client.put(name(&key), object.clone(), context.as_ref(), &options);
+        let mut result = stator_backup::retry(put).await;
+        // Beyond `max_buckets`, only an operator can create a bucket, and only explicitly.
+        if matches!(&result, Err(ClientError::Problem(problem)) if problem.slug == "too-many-buckets")
+        {
+            let settings = BucketSettings::from_iter([("conflicts".into(), "siblings".into())]);
+            if self.client.set_bucket(BUCKET.as_bytes(), &settings).await.is_ok() {
+                result = stator_backup::retry(put).await;
+            }
         }
+        result.map(|_| true).or_else(|error| self.tolerate_refusal(&error).map(|()| false))
+    }
+
+    async fn fetch(&self, key: &str) -> Result<Option<(Vec<Receipt>, Option<Context>)>, String> {
+        let options = options();
+        let (values, context) =
+            match stator_backup::retry(|| self.client.get(name(key), &options)).await {
+                Ok(Fetched::NotFound { context }) => (Vec::new(), context),
+                Ok(Fetched::Object(object)) => (vec![object.value], object.head.context),
+                Ok(Fetched::Siblings(object)) => {
+                    let live = object.siblings.into_iter().filter(|sibling| !sibling.deleted);
+                    (live.map(|sibling| sibling.value).collect(), object.context)
+                }
+                Err(error) => return self.tolerate_refusal(&error).map(|()| None),
+            };
+        let mut receipts = Vec::new();
+        for value in values {
+            let documents: Vec<ReceiptDocument> =
+                serde_json::from_slice(&value).map_err(unavailable)?;
+            receipts.extend(documents.into_iter().map(Receipt::from));
+        }
+        Ok(Some((receipts, context)))
+    }
+
+    /// Earlier releases needed no receipts, so a missing permission or a small size limit is only a warning.
+    fn tolerate_refusal(&self, error: &ClientError) -> Result<(), String> {
+        let cause = match error {
+            ClientError::Problem(problem) if problem.status == 403 => {
+                format!("you lack the permission `read,write:{BUCKET}` for the rescue's receipts")
+            }
+            ClientError::Problem(problem) if problem.status == 413 => {
+                format!("the rescue's receipts exceed a limit: {}", problem.detail)
+            }
+            _ => return Err(unavailable(error)),
+        };
         self.warning.call_once(|| {
             anstream::eprintln!(
-                "warning: you lack the permission `read,write:{BUCKET}` for the rescue's receipts. More values \
-                 count as doubtful, and another user's rescue may bring back restored values after their deletion"
+                "warning: {cause}. More values count as doubtful, and another rescue may bring back restored \
+                 values after their deletion"
             );
         });
         Ok(())
     }
+}
+
+fn unavailable(error: impl Display) -> String {
+    format!("its receipt in the bucket {BUCKET} can't be read or written: {error}")
+}
+
+/// A hash, since the object's name may already have the maximum length.
+fn receipts_key(key: &ObjectKey) -> String {
+    blake3::hash(key.store_key().as_bytes()).to_hex()[..KEY_LEN].to_owned()
+}
+
+fn name(key: &str) -> ObjectName<'_> {
+    ObjectName { bucket: BUCKET.as_bytes(), key: key.as_bytes() }
 }
 
 /// Majorities of primaries, since a fallback would report a receipt as missing.
