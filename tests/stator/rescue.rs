@@ -149,6 +149,25 @@ fn rescue_fails_if_another_cluster_has_a_later_written_value() {
     assert!(!output.status.success() && stderr.contains("has another value"), "{stderr}");
 }
 
+#[test]
+fn copy_overwrites_no_later_write_in_last_write_wins_bucket() {
+    let (_dir, mut old) = Node::standalone(&[]);
+    for key in ["missing", "overwritten"] {
+        assert_success(&old.cli(&["put", "sessions", key, "old"]));
+    }
+    old.stop();
+    let mut cluster = Cluster::with_founder_flags(3, &["--partitions", "8"]);
+    assert_success(&cluster.nodes[0].cli(&["bucket", "set", "sessions", "conflicts=lww"]));
+    assert_success(&cluster.nodes[0].cli(&["put", "sessions", "overwritten", "new"]));
+    assert_eq!(cluster.converge("2m"), Ok(()));
+    cluster.nodes[2].stop();
+    cluster.wait_down(0, "n3");
+    let (node, data) = (&cluster.nodes[0], old.data.to_str().expect("a plain path"));
+    let errors = stderr(&node.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]));
+    assert!(errors.contains("missing: n3 is down"), "{errors}");
+    assert!(errors.contains("overwritten: the cluster has another value"), "{errors}");
+}
+
 /// Two nodes each force a ring without the other, and take their own writes. Only the first is left running.
 fn split_by_forced_recoveries(write: impl Fn(usize, &Node)) -> Cluster {
     let mut cluster = Cluster::with_founder_flags(2, &["--partitions", "8"]);

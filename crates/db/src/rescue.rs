@@ -73,6 +73,8 @@ pub struct Receipt {
     pub cluster: VersionVector,
     /// A rescue that fails or is interrupted leaves its receipt unfinished.
     pub is_finished: bool,
+    /// With last-write-wins, the dot and the time of the finished copy.
+    pub copy: Option<(Dot, WallTime)>,
 }
 
 impl Receipt {
@@ -88,15 +90,17 @@ pub enum VersionVerdict {
     Known,
     /// The cluster may have deleted a copy of the version, or the version itself and then its tombstone.
     Doubtful,
-    /// The cluster's last write is either a client's, which must stay, or an interrupted rescue's copy of an older version.
+    /// The cluster's last write is either a client's, which must stay, or stems from the copy of an older version.
     Ambiguous,
     Restore,
 }
 
-/// Decides whether to restore a version of the removed node's `row`. `receipts` is `None` if they can't be read.
+/// Decides whether to restore a version of the removed node's `row`. `rule` is last-write-wins if the row or its
+/// bucket is. `receipts` is `None` if they can't be read.
 pub fn classify_version(
     version: &Sibling,
     row: &Seen,
+    rule: ConflictRule,
     receipts: Option<&[Receipt]>,
     replicas: &[ReplicaSummary],
 ) -> VersionVerdict {
@@ -109,25 +113,27 @@ pub fn classify_version(
     if cluster.covers(version.dot) || finished().any(|receipt| cluster.includes(&receipt.cluster)) {
         return VersionVerdict::Known;
     }
-    if row.state.rule() == ConflictRule::LastWriteWins {
+    if rule == ConflictRule::LastWriteWins {
+        // A copy ranks as its original, in the cluster and on the removed node.
+        let original =
+            |dot| receipts.iter().find(|receipt| receipt.copy.is_some_and(|(copy, _)| copy == dot));
+        let written_at =
+            original(version.dot).map_or(version.stamp.wall(), |receipt| receipt.written_at);
         // A renewal has the time of the version that it replaces, so times decide only between concurrent writes.
-        let written_at = version.stamp.wall();
         let is_later = |receipt: &Receipt| {
             !row_vector.includes(&receipt.vector) && receipt.written_at >= written_at
         };
-        // A copy ranks as its original.
-        let outranks = |&(dot, time): &(Dot, WallTime)| {
-            let is_copy = |receipt: &&Receipt| receipt.is_finished && receipt.cluster.covers(dot);
-            let mut originals = receipts.iter().filter(is_copy).peekable();
-            if originals.peek().is_some() {
-                originals.any(is_later)
-            } else {
-                !row_vector.covers(dot) && time >= written_at
-            }
+        let outranks = |&&(dot, time): &&(Dot, WallTime)| {
+            !row_vector.covers(dot) && original(dot).map_or(time >= written_at, is_later)
         };
-        if replicas.iter().flat_map(|replica| &replica.versions).any(outranks) {
+        let versions = replicas.iter().flat_map(|replica| &replica.versions);
+        if let Some(last) = versions.filter(outranks).map(|(_, time)| *time).max() {
+            // A write with the copy's time may be its renewal, or a new value from a node with a slower clock.
+            let may_stem_from = |receipt: &Receipt| {
+                may_have_copied(receipt) || receipt.copy.is_some_and(|(_, time)| time == last)
+            };
             let is_ambiguous = receipts.iter().any(|receipt| {
-                may_have_copied(receipt) && !receipt.covers(version.dot) && !is_later(receipt)
+                may_stem_from(receipt) && !receipt.covers(version.dot) && !is_later(receipt)
             });
             return if is_ambiguous { VersionVerdict::Ambiguous } else { VersionVerdict::Known };
         }

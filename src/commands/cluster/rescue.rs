@@ -35,6 +35,7 @@ use crate::key_format::format_key;
 use crate::output;
 
 const CONCURRENCY: usize = 16;
+const KEY_LOCKS: usize = 256;
 /// The maximum number of failed objects to list by name. The rest are only counted.
 const MAX_LISTED_FAILURES: usize = 20;
 const MAY_BE_COUNTED: &str =
@@ -69,6 +70,8 @@ struct Rescue {
     histories: Mutex<HashMap<Vec<u8>, BucketHistory>>,
     /// The collections of another cluster that this one lacked until now.
     new_collections: Mutex<HashSet<ObjectKey>>,
+    /// A key may have a row and several hints. Each must be judged after the copy of the one before.
+    key_locks: Vec<Mutex<()>>,
 }
 
 #[derive(Clone)]
@@ -121,6 +124,7 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
         now,
         histories: Mutex::default(),
         new_collections: Mutex::default(),
+        key_locks: (0..KEY_LOCKS).map(|_| Mutex::default()).collect(),
     };
     let mut totals = Totals::default();
     let (mut failures, mut max_version) = (Vec::new(), None);
@@ -186,6 +190,9 @@ struct RescueCounts {
 struct PlainRow<'a> {
     object: &'a OfflineObject,
     state: &'a ObjectState,
+    /// Last-write-wins if the row or its bucket is.
+    rule: ConflictRule,
+    /// Oldest first, so that the newest is copied last.
     versions: Vec<(&'a Sibling, &'a Value)>,
     /// Absent without access to them.
     receipts: Option<Vec<Receipt>>,
@@ -197,14 +204,16 @@ impl PlainRow<'_> {
         let Some(known) = &self.receipts else { return false };
         // Another rescue may have added one. If receipts can't be written, their absence doesn't rule out an earlier copy.
         let is_new = |receipt| receipt != started && !known.contains(receipt);
-        current.map_or(known.is_empty(), |current| current.iter().any(is_new))
+        current.is_none_or(|current| current.iter().any(is_new))
     }
 
     fn classify(&self, replicas: &[ReplicaSummary]) -> Vec<VersionVerdict> {
         let row = Seen { round: self.object.round, generation: None, state: self.state.clone() };
         let versions = self.versions.iter();
         versions
-            .map(|(sibling, _)| classify_version(sibling, &row, self.receipts.as_deref(), replicas))
+            .map(|(sibling, _)| {
+                classify_version(sibling, &row, self.rule, self.receipts.as_deref(), replicas)
+            })
             .collect()
     }
 }
@@ -215,6 +224,7 @@ impl Rescue {
         let member = object.key.member().map(|(_, name)| format!(", member {}", format_key(&name)));
         let display_name =
             format!("{}/{}{}", format_key(bucket), format_key(key), member.unwrap_or_default());
+        let _lock = self.key_locks[object.key.token().get() as usize % KEY_LOCKS].lock().await;
         let result = self.put_unseen(ObjectName { bucket, key }, &object).await;
         (display_name, result)
     }
@@ -242,12 +252,15 @@ impl Rescue {
         }
         let state = object.state.as_ref().map_err(Clone::clone)?;
         let live = |sibling| Some((sibling, Sibling::live(sibling, self.now)?));
-        let versions: Vec<_> = state.siblings().iter().filter_map(live).collect();
+        let mut versions: Vec<_> = state.siblings().iter().filter_map(live).collect();
+        versions.sort_by_key(|(sibling, _)| (sibling.stamp, sibling.dot));
         let is_typed = has_typed_value(object, state, self.now);
         if versions.is_empty() && !is_typed {
             return self.put_fence(name, object.fence).await;
         }
-        let is_last_write_wins = state.rule() == ConflictRule::LastWriteWins;
+        let rule =
+            if history.is_last_write_wins { ConflictRule::LastWriteWins } else { state.rule() };
+        let is_last_write_wins = rule == ConflictRule::LastWriteWins;
         let receipts =
             if self.keeps_receipts(&object.key) && (!versions.is_empty() || is_last_write_wins) {
                 self.receipts.read(&object.key).await?
@@ -269,7 +282,7 @@ impl Rescue {
             }
             return self.count_merge(self.merge(object, state).await);
         }
-        let row = PlainRow { object, state, versions, receipts };
+        let row = PlainRow { object, state, rule, versions, receipts };
         // The expiry of a typed value beside it must not reach the cluster's. Nor may a conflict rule that drops siblings.
         let mut can_merge = self.keeps_receipts(&object.key)
             && (history.is_last_write_wins || !is_last_write_wins)
@@ -297,6 +310,18 @@ impl Rescue {
 
     async fn replicas(&self, name: ObjectName<'_>) -> Result<Vec<ReplicaSummary>, String> {
         self.owners.copies(name).await?.iter().map(summarize).collect()
+    }
+
+    /// With last-write-wins, a copy would overwrite a later write that only an absent owner has.
+    async fn check_owners_are_up(&self, name: ObjectName<'_>) -> Result<(), String> {
+        let location = self.client.locate(name).await.map_err(|error| error.to_string())?;
+        match location.primaries.iter().find(|owner| owner.state == "down") {
+            Some(owner) => Err(format!(
+                "{} is down and may have a later value: start or remove it",
+                owner.name
+            )),
+            None => Ok(()),
+        }
     }
 
     /// Restores values as new writes.
@@ -336,11 +361,16 @@ impl Rescue {
                 VersionVerdict::Doubtful | VersionVerdict::Restore => values.push(value),
             }
         }
+        let is_last_write_wins = row.rule == ConflictRule::LastWriteWins;
+        if is_last_write_wins && !values.is_empty() && !object.key.bucket().is_strong() {
+            self.check_owners_are_up(name).await?;
+        }
         let mut counts = RescueCounts { restored: 0, doubtful: skipped.len() as u64 };
         let needs_receipt = !values.is_empty() && self.keeps_receipts(&object.key);
         let (vector, written_at) = (state.vector().clone(), state.newest_stamp().wall());
         let cluster = ReplicaSummary::joined_vector(&replicas);
-        let started = Receipt { vector, skipped, written_at, cluster, is_finished: false };
+        let started =
+            Receipt { vector, skipped, written_at, cluster, is_finished: false, copy: None };
         // Written first, in case the command is interrupted after a copy.
         let has_receipt = needs_receipt && self.receipts.write(&object.key, &started).await?;
         if needs_receipt {
@@ -350,16 +380,22 @@ impl Rescue {
                     .await;
             }
         }
-        for value in values {
+        for value in &values {
             counts.restored += u64::from(self.put(name, value, object.fence).await?);
         }
-        if has_receipt {
-            let cluster = ReplicaSummary::joined_vector(&self.replicas(name).await?);
-            // If only fallbacks have the copy, its dot is unknown, and the receipt stays unfinished.
-            if counts.restored == 0 || !started.cluster.includes(&cluster) {
-                let finished = Receipt { cluster, is_finished: true, ..started };
-                self.receipts.write(&object.key, &finished).await?;
-            }
+        let Some(newest) = values.last().filter(|_| has_receipt) else { return Ok(counts) };
+        let replicas = self.replicas(name).await?;
+        let cluster = ReplicaSummary::joined_vector(&replicas);
+        // The copy's dot is unknown if only fallbacks have it, or if a client has already replaced it.
+        let is_visible = (counts.restored == 0 || !started.cluster.includes(&cluster))
+            && (!is_last_write_wins || self.has_copy(name, newest).await?);
+        if is_visible {
+            let versions = replicas.iter().flat_map(|replica| replica.versions.iter().copied());
+            let copy =
+                versions.max_by_key(|&(dot, time)| (time, dot)).filter(|_| is_last_write_wins);
+            self.receipts
+                .write(&object.key, &Receipt { cluster, is_finished: true, copy, ..started })
+                .await?;
         }
         Ok(counts)
     }

@@ -26,10 +26,11 @@ fn classify(
     let stamp = Stamp::at(WallTime::from_millis(5_000));
     let version = Sibling { dot: dot(REMOVED, 3), stamp, content: Content::Tombstone };
     let mut state = ObjectState::default();
-    state.write(rule, &Context::default(), version.clone());
+    state.write(Siblings, &Context::default(), version.clone());
     classify_version(
         &version,
         &Seen { round: 4, generation: None, state },
+        rule,
         Some(receipts),
         replicas,
     )
@@ -49,7 +50,7 @@ fn replica(actor: u64, counter: u64, millis: u64) -> ReplicaSummary {
     ReplicaSummary { vector: vector(actor, counter), versions, ..empty(4) }
 }
 
-/// The receipt for a row whose copy became the cluster's write 1.
+/// The receipt for a row whose copy became the cluster's write 1, at 9,000 ms.
 fn receipt(actor: u64, counter: u64, millis: u64) -> Receipt {
     Receipt {
         vector: vector(actor, counter),
@@ -57,6 +58,7 @@ fn receipt(actor: u64, counter: u64, millis: u64) -> Receipt {
         written_at: WallTime::from_millis(millis),
         cluster: vector(CLUSTER, 1),
         is_finished: true,
+        copy: Some((dot(CLUSTER, 1), WallTime::from_millis(9_000))),
     }
 }
 
@@ -116,6 +118,7 @@ fn interrupted_copy_of_older_version_is_ambiguous() {
         let receipt = Receipt {
             cluster: VersionVector::new(),
             is_finished: false,
+            copy: None,
             ..receipt(REMOVED, counter, 5_000)
         };
         classify(LastWriteWins, &[receipt], &[replica(CLUSTER, 1, 9_000)])
@@ -125,8 +128,23 @@ fn interrupted_copy_of_older_version_is_ambiguous() {
 
 #[test]
 fn failed_copy_is_repeated_unless_key_was_written_since() {
-    let failed = [Receipt { is_finished: false, ..receipt(REMOVED, 3, 5_000) }];
+    let failed = [Receipt { is_finished: false, copy: None, ..receipt(REMOVED, 3, 5_000) }];
     let verdicts =
         [1, 2].map(|counter| classify(Siblings, &failed, &[replica(CLUSTER, counter, 0)]));
     assert_eq!(verdicts, [Restore, Doubtful]);
+}
+
+#[test]
+fn write_with_time_of_older_copy_is_ambiguous() {
+    let renewed = [replica(CLUSTER, 2, 9_000)];
+    assert_eq!(classify(LastWriteWins, &[receipt(9, 1, 4_999)], &renewed), Ambiguous);
+    assert_eq!(classify(LastWriteWins, &[receipt(9, 1, 5_000)], &renewed), Known);
+}
+
+#[test]
+fn copy_on_removed_node_ranks_as_its_original() {
+    let copy = Some((dot(REMOVED, 3), WallTime::from_millis(5_000)));
+    let older = Receipt { cluster: vector(REMOVED, 3), copy, ..receipt(9, 1, 1_000) };
+    let receipts = [older, receipt(10, 1, 2_000)];
+    assert_eq!(classify(LastWriteWins, &receipts, &[replica(CLUSTER, 1, 9_000)]), Known);
 }

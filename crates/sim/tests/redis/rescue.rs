@@ -114,7 +114,7 @@ fn deleted_copy_of_earlier_rescue_stays_deleted() {
             (read(&pair.removed).seen(), read(&pair.cluster));
         let replicas =
             [ReplicaSummary { round, vector: state.vector().clone(), versions: Vec::new() }];
-        classify_version(&row.state.siblings()[0], &row, receipts, &replicas)
+        classify_version(&row.state.siblings()[0], &row, row.state.rule(), receipts, &replicas)
     };
     put(&pair.removed, "apple");
     let started = [Receipt {
@@ -123,6 +123,7 @@ fn deleted_copy_of_earlier_rescue_stays_deleted() {
         written_at: read(&pair.removed).state.newest_stamp().wall(),
         cluster: read(&pair.cluster).state.vector().clone(),
         is_finished: false,
+        copy: None,
     }];
     assert_eq!([Some(&[][..]), None, Some(&started)].map(verdict), [Restore; 3]);
     put(&pair.cluster, "apple");

@@ -27,6 +27,8 @@ struct ReceiptDocument {
     written_at_millis: u64,
     cluster: Vec<(u64, u64)>,
     is_finished: bool,
+    /// An actor, a counter and a time in milliseconds.
+    copy: Option<(u64, u64, u64)>,
 }
 
 impl From<&Receipt> for ReceiptDocument {
@@ -40,6 +42,7 @@ impl From<&Receipt> for ReceiptDocument {
             written_at_millis: receipt.written_at.as_millis(),
             cluster: pairs(&receipt.cluster),
             is_finished: receipt.is_finished,
+            copy: receipt.copy.map(|(dot, time)| (dot.actor.get(), dot.counter, time.as_millis())),
         }
     }
 }
@@ -48,13 +51,16 @@ impl From<ReceiptDocument> for Receipt {
     fn from(document: ReceiptDocument) -> Self {
         let entry = |(actor, counter)| (ActorId::new(actor), counter);
         let vector = |pairs: Vec<_>| VersionVector::from_entries(pairs.into_iter().map(entry));
-        let skipped = document.skipped.into_iter().map(entry);
+        let dot = |(actor, counter)| Dot { actor: ActorId::new(actor), counter };
         Self {
             vector: vector(document.vector),
-            skipped: skipped.map(|(actor, counter)| Dot { actor, counter }).collect(),
+            skipped: document.skipped.into_iter().map(dot).collect(),
             written_at: WallTime::from_millis(document.written_at_millis),
             cluster: vector(document.cluster),
             is_finished: document.is_finished,
+            copy: document.copy.map(|(actor, counter, millis)| {
+                (dot((actor, counter)), WallTime::from_millis(millis))
+            }),
         }
     }
 }
@@ -80,16 +86,13 @@ impl Receipts {
         Ok(self.fetch(&receipts_key(key)).await?.map(|(receipts, _)| receipts))
     }
 
-    /// Adds a receipt, and returns whether that was allowed. A finished one replaces the unfinished ones for its versions.
+    /// Adds a receipt, and returns whether that was allowed.
     pub(super) async fn write(&self, key: &ObjectKey, receipt: &Receipt) -> Result<bool, String> {
         let key = receipts_key(key);
         let Some((mut receipts, context)) = self.fetch(&key).await? else { return Ok(false) };
-        receipts.retain(|other| {
-            let is_same_row = other.vector == receipt.vector && other.skipped == receipt.skipped;
-            other != receipt && !(is_same_row && receipt.is_finished && !other.is_finished)
-        });
-        let documents: Vec<ReceiptDocument> =
-            receipts.iter().chain([receipt]).map(ReceiptDocument::from).collect();
+        receipts.push(receipt.clone());
+        let documents: Vec<_> =
+            without_outdated(&receipts).iter().map(ReceiptDocument::from).collect();
         let value = serde_json::to_vec(&documents).map_err(unavailable)?.into();
         let (object, options) = (NewObject { value, ..NewObject::default() }, options());
         let put = || self.client.put(name(&key), object.clone(), context.as_ref(), &options);
@@ -123,7 +126,7 @@ impl Receipts {
                 serde_json::from_slice(&value).map_err(unavailable)?;
             receipts.extend(documents.into_iter().map(Receipt::from));
         }
-        Ok(Some((receipts, context)))
+        Ok(Some((without_outdated(&receipts), context)))
     }
 
     /// Earlier releases needed no receipts, so a missing permission or a small size limit is only a warning.
@@ -140,11 +143,25 @@ impl Receipts {
         self.warning.call_once(|| {
             anstream::eprintln!(
                 "warning: {cause}. More values count as doubtful, and another rescue may bring back restored \
-                 values after their deletion"
+                 values after their deletion, or skip newer ones"
             );
         });
         Ok(())
     }
+}
+
+/// Omits duplicates, and unfinished receipts whose row has a finished one.
+fn without_outdated(receipts: &[Receipt]) -> Vec<Receipt> {
+    let mut kept = Vec::new();
+    for receipt in receipts {
+        let finishes_it = |other: &Receipt| {
+            other.is_finished && other.vector == receipt.vector && other.skipped == receipt.skipped
+        };
+        if !kept.contains(receipt) && (receipt.is_finished || !receipts.iter().any(finishes_it)) {
+            kept.push(receipt.clone());
+        }
+    }
+    kept
 }
 
 fn unavailable(error: impl Display) -> String {
