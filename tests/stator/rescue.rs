@@ -150,7 +150,7 @@ fn rescue_fails_if_another_cluster_has_a_later_written_value() {
 }
 
 #[test]
-fn copy_overwrites_no_later_write_in_last_write_wins_bucket() {
+fn foreign_value_overwrites_no_later_write_in_last_write_wins_bucket() {
     let (_dir, mut old) = Node::standalone(&[]);
     for key in ["missing", "overwritten"] {
         assert_success(&old.cli(&["put", "sessions", key, "old"]));
@@ -164,7 +164,9 @@ fn copy_overwrites_no_later_write_in_last_write_wins_bucket() {
     cluster.wait_down(0, "n3");
     let (node, data) = (&cluster.nodes[0], old.data.to_str().expect("a plain path"));
     let errors = stderr(&node.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]));
-    assert!(errors.contains("missing: n3 is down"), "{errors}");
+    for (key, value) in [("missing", "old"), ("overwritten", "new")] {
+        assert_eq!(assert_success(&node.cli(&["get", "sessions", key])).trim(), value);
+    }
     assert!(errors.contains("overwritten: the cluster has another value"), "{errors}");
 }
 
@@ -216,23 +218,18 @@ fn rescue_after_two_forced_recoveries_loses_nothing_silently() {
     assert!(version_of(node, "strong.locks/ours") > 1 << 40, "new versions pass the other node's");
 }
 
-/// Two siblings of 7 MiB exceed a request's memory, and four its body, so they are put back as new versions.
+/// Four siblings of 7 MiB exceed the largest batch.
 #[test]
-fn repeated_rescue_keeps_oversized_rows_deleted() {
+fn repeated_rescue_keeps_large_rows_deleted() {
     let rows = [("two", 2_u8), ("four", 4)];
     let path = |key: &str| format!("/v1/kv/carts/{key}");
-    let mut cluster = split_by_forced_recoveries(|index, node| {
+    let cluster = split_by_forced_recoveries(|index, node| {
         for (key, siblings) in rows.into_iter().filter(|_| index == 1) {
             for byte in 0..siblings {
                 assert_eq!(node.send(&Request::put(path(key), vec![byte; 7 << 20])).status, 204);
             }
         }
     });
-    // The bucket for the receipts is one too many.
-    assert_success(&cluster.nodes[0].cli(&["bucket", "set", "carts", "ttl=none"]));
-    cluster.nodes[0].stop();
-    cluster.nodes[0].start(&["--max-buckets", "1"]);
-    cluster.nodes[0].wait_ready();
     let (node, data) = (&cluster.nodes[0], cluster.nodes[1].data.to_str().expect("a plain path"));
     let statuses = || rows.map(|(key, _)| node.send(&Request::get(path(key))).status);
     assert_success(&node.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]));
@@ -250,17 +247,9 @@ fn cli_as(node: &Node, token: &str, line: &str) -> Output {
     run(command)
 }
 
-/// Returns their tokens. The user lacks the `cluster` permission, so her rescues make copies.
-fn add_admin_and_user(node: &Node) -> [String; 2] {
-    let add_admin = ["user", "add", "root", "--token", "--grant", "all:*", "--grant", "cluster"];
-    let admin = assert_success(&node.cli(&add_admin));
-    let user = cli_as(node, &admin, "user add ann --token --grant all:* --grant monitor");
-    [admin, assert_success(&user)]
-}
-
 /// The two directories stand for two removed nodes, of which only one has received the last writes.
 #[test]
-fn copies_from_two_directories_keep_their_order() {
+fn rows_from_two_directories_keep_their_order() {
     for is_older_first in [true, false] {
         let mut cluster = split_by_forced_recoveries(|index, node| {
             if index == 1 {
@@ -279,55 +268,40 @@ fn copies_from_two_directories_keep_their_order() {
         assert_success(&removed.cli(&["put", "carts", "alice", "new"]));
         assert_eq!(Redis::connect(&removed.resp).command("PERSIST session"), ":1");
         removed.stop();
-        node.start(&["--max-key-bytes", "32"]);
+        node.start(&[]);
         node.wait_ready();
 
-        let [admin, user] = add_admin_and_user(node);
-        let rescue = |token: &str, data: &std::path::Path| {
-            let line = format!("cluster rescue --data {} --with-doubtful --json", data.display());
-            json(&cli_as(node, token, &line))["put_back"].clone()
+        let rescue = |data: &std::path::Path| {
+            let data = data.to_str().expect("a plain path");
+            let args = ["cluster", "rescue", "--data", data, "--with-doubtful", "--json"];
+            json(&node.cli(&args))["put_back"].clone()
         };
         if is_older_first {
-            assert_eq!([rescue(&user, &older), rescue(&admin, &removed.data)], [2, 2]);
+            assert_eq!([rescue(&older), rescue(&removed.data)], [2, 2]);
         } else {
-            assert_eq!([rescue(&user, &removed.data), rescue(&admin, &older)], [2, 0]);
+            assert_eq!([rescue(&removed.data), rescue(&older)], [2, 0]);
         }
-        let mut redis = Redis::connect(&node.resp);
-        redis.command(&format!("AUTH {}", admin.trim()));
-        assert_eq!(redis.command("TTL session"), ":-1");
+        assert_eq!(Redis::connect(&node.resp).command("TTL session"), ":-1");
+        assert_eq!(node.send(&Request::get("/v1/kv/carts/alice")).body, b"new"[..]);
     }
 }
 
+/// Whoever may merge a row could forge its versions.
 #[test]
-fn rescue_without_cluster_permission_can_be_repeated_safely() {
-    let cart = "/v1/kv/carts/alice";
-    let cluster = split_by_forced_recoveries(|index, node| {
-        if index == 1 {
-            assert_eq!(node.send(&Request::put(cart, "apple")).status, 204);
-        }
-    });
-    let (node, data) = (&cluster.nodes[0], cluster.nodes[1].data.to_str().expect("a plain path"));
-    let [admin, user] = add_admin_and_user(node);
-    let cli = |token: &str, line: &str| cli_as(node, token, line);
-    let rescue = format!("cluster rescue --data {data}");
-    assert_success(&cli(&user, &format!("{rescue} --with-doubtful")));
-    assert_eq!(assert_success(&cli(&user, "get carts alice")).trim(), "apple");
-    // Unlike a tombstone, the new value is never collected.
-    let context = json(&cli(&user, "get carts alice --json"))["context"].clone();
-    let context = context.as_str().expect("a context");
-    assert_success(&cli(&user, &format!("put carts alice pear --context {context}")));
-    for token in [&user, &admin] {
-        let output = assert_success(&cli(token, &format!("{rescue} --with-doubtful")));
-        assert!(output.contains("restored: 0;"), "{output}");
+fn rescue_needs_cluster_and_write_permissions() {
+    let [(_old_dir, mut old), (_new_dir, new)] = [(); 2].map(|()| Node::standalone(&[]));
+    assert_success(&old.cli(&["put", "carts", "alice", "apple"]));
+    old.stop();
+    let add_admin = ["user", "add", "root", "--token", "--grant", "all:*", "--grant", "cluster"];
+    let admin = assert_success(&new.cli(&add_admin));
+    let rescue = format!("cluster rescue --with-doubtful --data {}", old.data.display());
+    for user in ["ann --grant all:* --grant monitor", "bob --grant read:* --grant cluster"] {
+        let token = assert_success(&cli_as(&new, &admin, &format!("user add {user} --token")));
+        let output = cli_as(&new, &token, &rescue);
+        let errors = stderr(&output);
+        assert!(!output.status.success() && errors.contains("permission"), "{errors}");
     }
-    assert_success(&cli(&user, "delete carts alice"));
-    let limited =
-        assert_success(&cli(&admin, "user add bob --token --grant all:carts --grant monitor"));
-    let output = cli(&limited, &rescue);
-    assert!(
-        assert_success(&output).contains("skipped: 1.") && stderr(&output).contains("receipts")
-    );
-    assert!(!cli(&user, "get carts alice").status.success());
+    assert!(assert_success(&cli_as(&new, &admin, &rescue)).contains("restored: 1;"));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::harness::{
-    BINARY, Cluster, Node, Redis, Request, assert_success, json, stdout, wait_until,
+    BINARY, Cluster, Node, Redis, Request, assert_success, json, stderr, stdout, wait_until,
 };
 
 const WRITERS: usize = 4;
@@ -110,6 +110,33 @@ fn rolling_upgrade_from_release_keeps_all_data() {
     let mut redis = Redis::connect(&cluster.nodes[1].resp);
     let reads = ["GET n", "HGETALL h", "GET s", "DBSIZE", "SELECT 16", "GET lock"];
     assert_eq!(reads.map(|line| redis.command(line)), ["7", "[a, 1]", "v", ":3", "+OK", "me"]);
+}
+
+/// With one replica, the released node stores half of the rows by itself.
+#[test]
+#[ignore = "needs a released binary in STATOR_RELEASED_BINARY, which .ci/full builds"]
+fn rescue_during_upgrade_keeps_versions() {
+    let paths = || (0..16).map(|number| format!("/v1/kv/carts/{number}"));
+    let (_dir, mut removed) = Node::standalone(&[]);
+    paths().for_each(|path| assert_eq!(removed.send(&Request::put(path, "old")).status, 204));
+    removed.stop();
+    let binary = std::env::var_os("STATOR_RELEASED_BINARY").expect("the variable is set");
+    let mut cluster = Cluster::unstarted(2, &[]);
+    cluster.nodes.iter_mut().for_each(|node| node.binary = binary.clone().into());
+    cluster.form(&["--init", "--replicas", "1", "--partitions", "8"]);
+    let data = removed.data.to_str().expect("a plain path");
+    let rescue = ["cluster", "rescue", "--data", data, "--with-doubtful", "--json"];
+    assert!(stderr(&cluster.nodes[0].cli(&rescue)).contains("upgrade one member"));
+
+    cluster.nodes[1].stop();
+    cluster.nodes[1].binary = BINARY.into();
+    cluster.nodes[1].start(&[]);
+    assert_eq!(cluster.converge("2m"), Ok(()));
+    let node = &cluster.nodes[0];
+    for expected in [16, 0] {
+        assert_eq!(json(&node.cli(&rescue))["put_back"], expected);
+        paths().for_each(|path| assert_eq!(node.send(&Request::get(path)).body, b"old"[..]));
+    }
 }
 
 /// Restarts each node with the binary under test, and checks that no put fails or is lost.

@@ -1,4 +1,4 @@
-//! The request that `stator cluster rescue` uses to merge typed objects back into a cluster.
+//! The request that `stator cluster rescue` uses to merge a removed node's rows back into a cluster.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -6,12 +6,13 @@ use http::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use stator_core::object::ObjectKey;
+use stator_core::time::Deadline;
 use stator_core::types::Seen;
 
 use crate::error::ClientError;
 use crate::transport::Client;
 
-/// One row of a typed object, recovered from a removed node.
+/// One row, recovered from a removed node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -25,6 +26,27 @@ pub struct RescueRequest {
     /// Whether to merge the row even if the cluster may have deleted it since.
     #[serde(default)]
     pub with_doubtful: bool,
+    /// The removed node's relation to the cluster. Nodes before 0.3.0 refuse this field and the following ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<RescueSource>,
+    /// A strong key's highest fencing token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fence: Option<u64>,
+    /// For a strong key, the highest collection round of its present owners. Without it, the key is doubtful.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_round: Option<u64>,
+}
+
+/// How a removed node's history relates to the cluster's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RescueSource {
+    /// It was a member until its removal.
+    Member,
+    /// It has forced a ring of its own.
+    Diverged,
+    /// It belonged to another cluster.
+    Foreign,
 }
 
 /// What became of a rescued row.
@@ -41,9 +63,14 @@ pub enum RescueResponse {
     MayBeCounted,
     /// It was merged into the cluster's row.
     Merged,
+    /// Skipped: it loses to a write that may never have seen it. A request without a `source` gets `known` instead.
+    Superseded,
 }
 
 impl RescueRequest {
+    /// The largest row that a node accepts, with all its siblings.
+    pub const MAX_ROW_BYTES: usize = 96 << 20;
+
     /// Creates a request that skips the row if the cluster may have deleted it.
     pub fn new(key: &ObjectKey, row: &Seen) -> Self {
         Self {
@@ -51,14 +78,18 @@ impl RescueRequest {
             state: STANDARD.encode(row.state.encode()),
             round: row.round,
             with_doubtful: false,
+            source: None,
+            fence: None,
+            cluster_round: None,
         }
     }
 }
 
 impl Client {
-    /// Merges a row of a typed object into the cluster. Idempotent.
+    /// Merges a row into the cluster. Idempotent.
     pub async fn rescue(&self, request: &RescueRequest) -> Result<RescueResponse, ClientError> {
         let path = "/v1/cluster/rescue".to_owned();
-        self.fetch_json(self.admin_call(Method::POST, path, &json!(request))?).await
+        let call = self.admin_call(Method::POST, path, &json!(request))?;
+        self.fetch_json(call.with_timeout(Deadline::MAX_TIMEOUT)).await
     }
 }

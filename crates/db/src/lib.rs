@@ -16,7 +16,7 @@
 //! typed        the rows of a typed object in a bucket that is not strong
 //! regions      confirms the rows that a request has only read
 //! session      read-your-writes and monotonic reads
-//! rescue       which of a removed node's data may return
+//! rescue       restores a removed node's rows
 //! scan         a bucket's keys in token order, page by page
 //! keys         a bucket's keys in key order, with a prefix
 //! bulk_delete  the keys that a flush or a deletion by prefix spares
@@ -55,7 +55,7 @@ pub use node::{KeyLock, Node};
 pub use objects::{Idempotency, Mutation, MutationOutcome, Preconditions, Put};
 pub use regions::ConfirmedReads;
 pub use rescue::{
-    DoubtfulPolicy, Receipt, ReplicaSummary, RescueOutcome, VersionVerdict, classify_version,
+    DoubtfulPolicy, RescueConflict, RescueOutcome, RescuedRow, RowSource, has_live_value,
 };
 pub use scan::{Scan, Throttle, ThrottledScan};
 pub use strong::{Draft, Watch};

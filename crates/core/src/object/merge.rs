@@ -41,6 +41,14 @@ impl ObjectState {
         self.drop_overwritten();
     }
 
+    /// Converts a state from outside the cluster to its bucket's rule.
+    #[must_use]
+    pub fn with_rule(mut self, rule: ConflictRule) -> Self {
+        self.rule = rule;
+        self.drop_overwritten();
+        self
+    }
+
     /// Adds an entry with a fresh dot.
     pub(crate) fn add_entry(&mut self, new: Entry) {
         self.vector.observe(new.dot);

@@ -23,7 +23,7 @@ const PREFIX: &[u8] = b"round/";
 /// How far a strong key's ballot may exceed its partition's collection round. A node that lost its store has
 /// forgotten its promises, so it skips ahead by this much to get above all of them. The other owners then
 /// learn the new round from it.
-pub(crate) const MAX_BALLOT_LEAD: u64 = 1 << 40;
+pub const MAX_BALLOT_LEAD: u64 = 1 << 40;
 
 /// This node's round for each partition, including partitions that the node does not own.
 #[derive(Clone, Debug, Default)]

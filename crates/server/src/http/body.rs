@@ -112,8 +112,7 @@ pub(super) async fn read_json_up_to<T: DeserializeOwned + Default>(
     body: &mut Body,
     max_bytes: usize,
 ) -> Result<T, Problem> {
-    let limit = BodyLimit { max_size: SizeLimit::new(max_bytes), kind: kind::BODY_TOO_LARGE };
-    let buffered = read(api, headers, body, limit).await?;
+    let buffered = read_up_to(api, headers, body, max_bytes).await?;
     if buffered.bytes.is_empty() {
         return Ok(T::default());
     }
@@ -121,6 +120,16 @@ pub(super) async fn read_json_up_to<T: DeserializeOwned + Default>(
     serde_json::from_slice(text).map_err(|error| {
         Problem::new(kind::BODY_MALFORMED, format!("the body is not a JSON object: {error}"))
     })
+}
+
+pub(super) async fn read_up_to(
+    api: &ApiState,
+    headers: &HeaderMap,
+    body: &mut Body,
+    max_bytes: usize,
+) -> Result<BufferedBody, Problem> {
+    let limit = BodyLimit { max_size: SizeLimit::new(max_bytes), kind: kind::BODY_TOO_LARGE };
+    read(api, headers, body, limit).await
 }
 
 /// Reads a body. Memory is reserved as data arrives rather than from `Content-Length`, since a client can

@@ -5,10 +5,12 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{Method, StatusCode};
-use stator_client::{RescueRequest, RescueResponse};
+use stator_client::{RescueRequest, RescueResponse, RescueSource};
+use stator_core::access::Permission;
 use stator_core::object::{ObjectKey, ObjectState};
-use stator_core::types::{Head, Seen};
-use stator_db::{DoubtfulPolicy, RescueOutcome};
+use stator_core::protocol::collect::CollectRound;
+use stator_core::time::Deadline;
+use stator_db::{DoubtfulPolicy, MAX_REQUEST_BYTES, RescueOutcome, RescuedRow, RowSource};
 
 use crate::http::api_state::SharedApi;
 use crate::http::path::Target;
@@ -19,6 +21,18 @@ use crate::http::{body, json};
 /// Memory reserved per request byte: entries expand when decoded, and both the merge and the write make
 /// copies.
 const MEMORY_PER_BYTE: usize = 16;
+/// A large row consists of values, which don't expand. The other half is for the cluster's row.
+const MAX_RESERVED_BYTES: usize = MAX_REQUEST_BYTES / 2;
+/// The largest row in base64, with room for its name.
+const MAX_BODY_BYTES: usize = RescueRequest::MAX_ROW_BYTES / 3 * 4 + (1 << 20);
+
+struct ParsedRequest {
+    key: ObjectKey,
+    row: RescuedRow,
+    policy: DoubtfulPolicy,
+    /// Earlier releases send no source, and can't parse [`RescueResponse::Superseded`].
+    has_source: bool,
+}
 
 pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
     if request.method() != Method::POST {
@@ -26,44 +40,56 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
     }
     QueryParams::parse(Target::from_request(&request).query, &[])?;
     let (parts, mut content) = request.into_parts();
-    let buffered = body::read_batch(&api, &parts.headers, &mut content).await?;
-    api.budget().spend(buffered.bytes.len()).await;
-    api.budget()
-        .reserve(MEMORY_PER_BYTE * buffered.bytes.len())
-        .await
-        .map_err(Problem::from_write)?;
-    let (key, row, if_doubtful) = parse(&buffered.bytes).map_err(|cause| {
+    let body::BufferedBody { bytes, reservation: _reservation } =
+        body::read_up_to(&api, &parts.headers, &mut content, MAX_BODY_BYTES).await?;
+    let memory = (MEMORY_PER_BYTE * bytes.len()).min(MAX_RESERVED_BYTES);
+    api.budget().reserve(memory).await.map_err(Problem::from_write)?;
+    let ParsedRequest { key, row, policy, has_source } = parse(bytes).map_err(|cause| {
         let detail = format!("the body is not a row from `stator cluster rescue`: {cause}");
         Problem::new(kind::BODY_MALFORMED, detail)
     })?;
-    if !key.is_member()
-        && Head::from_state(&row.state).value.is_none()
-        && !api.backend.view().all_upgraded
-    {
-        return Err(Problem::new(
-            kind::BODY_MALFORMED,
-            "older members can't merge a plain object: put it instead",
-        ));
+    // The command sends an empty row to find a node that accepts its requests.
+    if row.state.is_unwritten() {
+        return Ok(json::response(StatusCode::OK, &RescueResponse::Known));
     }
-    let result = api.db(DbOptions::default()).rescue(&key, &row, if_doubtful).await;
-    let response = match result.map_err(Problem::from_write)? {
-        RescueOutcome::Known => RescueResponse::Known,
+    // A merge alone would need only `read`. A dropped row needs nothing, since it isn't merged.
+    if !api.backend.view().lifecycles.is_dropped(&key) {
+        api.authorize(&[Permission::Read, Permission::Write], &key)?;
+    }
+    let db = api.db(DbOptions { timeout: Some(Deadline::MAX_TIMEOUT), ..DbOptions::default() });
+    let response = match db.rescue(&key, &row, policy).await.map_err(Problem::from_write)? {
+        RescueOutcome::Superseded if has_source => RescueResponse::Superseded,
+        RescueOutcome::Known | RescueOutcome::Superseded => RescueResponse::Known,
         RescueOutcome::Doubtful => RescueResponse::Doubtful,
         RescueOutcome::MayBeCounted => RescueResponse::MayBeCounted,
         RescueOutcome::Merged => RescueResponse::Merged,
+        RescueOutcome::Conflict(conflict) => {
+            return Err(Problem::new(kind::RESCUE_CONFLICT, conflict.to_string()));
+        }
     };
     Ok(json::response(StatusCode::OK, &response))
 }
 
-fn parse(body: &[u8]) -> Result<(ObjectKey, Seen, DoubtfulPolicy), Box<dyn std::error::Error>> {
-    let request: RescueRequest = serde_json::from_slice(body)?;
+fn parse(body: Bytes) -> Result<ParsedRequest, Box<dyn std::error::Error>> {
+    let request: RescueRequest = serde_json::from_slice(&body)?;
+    drop(body);
     let decode = |text: &str| STANDARD.decode(text).map(Bytes::from);
     let key = ObjectKey::from_encoded_parts(decode(&request.name[0])?, decode(&request.name[1])?)?;
     let state = ObjectState::decode(&decode(&request.state)?)?;
-    if key.bucket().is_strong() {
-        return Err("it is a strong key".into());
+    if key.bucket().is_strong() && (key.is_member() || !state.entries().is_empty()) {
+        return Err("a strong key has no typed rows".into());
     }
-    let if_doubtful =
-        if request.with_doubtful { DoubtfulPolicy::Merge } else { DoubtfulPolicy::Skip };
-    Ok((key, Seen { round: request.round, generation: None, state }, if_doubtful))
+    let row = RescuedRow {
+        state,
+        round: CollectRound(request.round),
+        source: match request.source {
+            None | Some(RescueSource::Member) => RowSource::Member,
+            Some(RescueSource::Diverged) => RowSource::Diverged,
+            Some(RescueSource::Foreign) => RowSource::Foreign,
+        },
+        fence: request.fence,
+        cluster_round: request.cluster_round.map(CollectRound),
+    };
+    let policy = if request.with_doubtful { DoubtfulPolicy::Merge } else { DoubtfulPolicy::Skip };
+    Ok(ParsedRequest { key, row, policy, has_source: request.source.is_some() })
 }

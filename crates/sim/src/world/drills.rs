@@ -17,6 +17,7 @@ mod last_copy;
 mod ranks;
 mod read_errors;
 mod regions;
+mod rescue;
 mod upgrade;
 
 use std::cell::Cell;

@@ -3,17 +3,14 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use stator_core::object::{
-    Amount, Cell, Container, CounterStep, Metadata, ObjectKey, Value, Writer,
-};
+use stator_core::object::{Amount, Cell, Container, CounterStep, ObjectKey, Writer};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::effect::Input;
 use stator_core::protocol::query::{Query, QueryId};
-use stator_core::protocol::request::{GetResponse, NewValue, Precedence};
-use stator_core::types::{Change, Edit};
-use stator_db::{
-    Db, DoubtfulPolicy, Receipt, ReplicaSummary, RescueOutcome, VersionVerdict, classify_version,
-};
+use stator_core::protocol::request::{NewValue, Precedence};
+use stator_core::types::{Change, Edit, Update};
+use stator_db::RescueOutcome::{Conflict, Known, Merged, Superseded};
+use stator_db::{Db, DoubtfulPolicy, Expiry, RescueConflict, RescueOutcome, RescuedRow, RowSource};
 use stator_redis::Reply;
 
 use super::{MAX_VALUE_BYTES, SingleNode};
@@ -21,6 +18,7 @@ use super::{MAX_VALUE_BYTES, SingleNode};
 struct Pair {
     removed: SingleNode,
     cluster: SingleNode,
+    source: RowSource,
 }
 
 fn db(node: &SingleNode) -> Db<'_> {
@@ -50,12 +48,20 @@ fn send(node: &SingleNode, lines: &[&str]) {
 
 impl Pair {
     fn new() -> Self {
-        Self { removed: SingleNode::seeded(1), cluster: SingleNode::seeded(2) }
+        Self {
+            removed: SingleNode::seeded(1),
+            cluster: SingleNode::seeded(2),
+            source: RowSource::Member,
+        }
+    }
+
+    fn row(&self, key: &ObjectKey) -> RescuedRow {
+        let state = run_now(db(&self.removed).get_row(key.clone())).state;
+        RescuedRow { state, source: self.source, ..RescuedRow::default() }
     }
 
     fn rescue(&self, key: &ObjectKey, if_doubtful: DoubtfulPolicy) -> RescueOutcome {
-        let row = run_now(db(&self.removed).get_row(key.clone())).seen();
-        run_now(db(&self.cluster).rescue(key, &row, if_doubtful))
+        run_now(db(&self.cluster).rescue(key, &self.row(key), if_doubtful))
     }
 
     fn rescue_members(&self, container: Container, names: &[&str]) -> Vec<RescueOutcome> {
@@ -77,11 +83,11 @@ fn repeated_rescue_applies_increments_once() {
     let pair = Pair::new();
     send(&pair.removed, &["INCRBY k 5"]);
     send(&pair.cluster, &["INCRBY k 100"]);
-    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), RescueOutcome::Merged);
-    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), RescueOutcome::Known);
+    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), Merged);
+    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), Known);
     // Extend the run of increments whose first part the cluster already has.
     send(&pair.removed, &["INCRBY k 2"]);
-    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), RescueOutcome::Merged);
+    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), Merged);
     assert_eq!(pair.cluster.command(0, "GET k"), Reply::text("107"));
 }
 
@@ -91,49 +97,99 @@ fn rescued_string_keeps_its_time() {
     pair.cluster.state().millis += 1_000;
     for value in ["first", "second"] {
         send(&pair.removed, &[&format!("SET k {value}")]);
-        assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), RescueOutcome::Merged);
+        assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), Merged);
         assert_eq!(pair.cluster.command(0, "GET k"), Reply::text(value));
     }
     send(&pair.cluster, &["DEL k"]);
-    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), RescueOutcome::Known);
+    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), Known);
 }
 
-/// Older nodes can't merge a plain value, so a rescue beside them puts a copy with a new version.
 #[test]
-fn deleted_copy_of_earlier_rescue_stays_deleted() {
-    use VersionVerdict::{Doubtful, Known, Restore};
+fn value_behind_later_write_is_reported() {
+    let outcomes = [
+        (RowSource::Member, Superseded),
+        (RowSource::Foreign, Conflict(RescueConflict::OtherValue)),
+    ];
+    for (source, expected) in outcomes {
+        for line in ["SET k later", "SADD k later"] {
+            let pair = Pair { source, ..Pair::new() };
+            send(&pair.removed, &["SET k v"]);
+            pair.cluster.state().millis += 100;
+            send(&pair.cluster, &[line]);
+            assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Merge), expected, "{line}");
+        }
+    }
+}
 
-    let (pair, cart) = (Pair::new(), ObjectKey::from_names("carts", "alice").expect("a name"));
-    let put = |node: &SingleNode, text: &'static str| {
-        let value = NewValue::Value(Value { bytes: text.into(), metadata: Metadata::default() });
-        run_now(db(node).put_row(cart.clone(), None, value, Precedence::Newest));
-    };
-    let read = |node: &SingleNode| run_now(db(node).get_row(cart.clone()));
-    let verdict = |receipts: Option<&[Receipt]>| {
-        let (row, GetResponse { state, round, .. }) =
-            (read(&pair.removed).seen(), read(&pair.cluster));
-        let replicas =
-            [ReplicaSummary { round, vector: state.vector().clone(), versions: Vec::new() }];
-        classify_version(&row.state.siblings()[0], &row, row.state.rule(), receipts, &replicas)
-    };
-    put(&pair.removed, "apple");
-    let started = [Receipt {
-        vector: read(&pair.removed).state.vector().clone(),
-        skipped: Vec::new(),
-        written_at: read(&pair.removed).state.newest_stamp().wall(),
-        cluster: read(&pair.cluster).state.vector().clone(),
-        is_finished: false,
-        copy: None,
-    }];
-    assert_eq!([Some(&[][..]), None, Some(&started)].map(verdict), [Restore; 3]);
-    put(&pair.cluster, "apple");
-    let cluster = read(&pair.cluster).state.vector().clone();
-    let finished = [Receipt { cluster, is_finished: true, ..started[0].clone() }];
-    run_now(db(&pair.cluster).delete(cart.clone(), read(&pair.cluster).context));
-    assert_eq!(
-        [None, Some(&started[..]), Some(&finished)].map(verdict),
-        [Doubtful, Doubtful, Known]
-    );
+#[test]
+fn later_renewal_of_older_set_does_not_hide_value() {
+    let pair = Pair::new();
+    send(&pair.cluster, &["SADD k old"]);
+    pair.removed.state().millis += 100;
+    send(&pair.removed, &["SET k new"]);
+    pair.cluster.state().millis += 200;
+    send(&pair.cluster, &["EXPIRE k 1000"]);
+    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), Merged);
+    assert_eq!(pair.cluster.command(0, "GET k"), Reply::text("new"));
+}
+
+/// Two renewals outrank one, whenever they were made.
+#[test]
+fn concurrent_renewal_never_replaces_clusters() {
+    let cases = [
+        ("PERSIST k", Superseded, -1),
+        ("GETDEL k", Superseded, -2),
+        ("EXPIRE k 10", Conflict(RescueConflict::OtherExpiry), 10),
+        ("PING", Merged, 60),
+    ];
+    for (line, expected, ttl) in cases {
+        let pair = Pair::new();
+        send(&pair.removed, &["SET k v EX 1000"]);
+        pair.rescue(&head(), DoubtfulPolicy::Skip);
+        send(&pair.removed, &["EXPIRE k 50", "EXPIRE k 60"]);
+        pair.cluster.state().millis += 100;
+        send(&pair.cluster, &[line]);
+        assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), expected, "{line}");
+        assert_eq!(pair.cluster.command(0, "TTL k"), Reply::Integer(ttl), "{line}");
+    }
+}
+
+#[test]
+fn expired_counter_does_not_expire_clusters() {
+    let (pair, key) = (Pair::new(), ObjectKey::from_names("likes", "post").expect("a name"));
+    let add = |node, expiry| run_now(db(node).update(&key, &Update::add(1.into()), expiry));
+    add(&pair.cluster, Expiry::Never);
+    pair.removed.state().millis += 100;
+    add(&pair.removed, Expiry::After(Duration::from_secs(1)));
+    run_now(db(&pair.removed).set(key.clone(), "text".into(), Expiry::Never));
+    pair.cluster.state().millis += 5_000;
+    assert_eq!(pair.rescue(&key, DoubtfulPolicy::Skip), Conflict(RescueConflict::ExpiredValue));
+}
+
+#[test]
+fn foreign_number_is_not_added_to_restored_total() {
+    for line in ["SET k 5", "INCRBY k 5"] {
+        let pair = Pair { source: RowSource::Foreign, ..Pair::new() };
+        send(&pair.removed, &[line]);
+        pair.cluster.state().millis += 100;
+        send(&pair.cluster, &["INCRBY k 5"]);
+        assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Merge), RescueOutcome::MayBeCounted);
+        assert_eq!(pair.cluster.command(0, "GET k"), Reply::text("5"));
+    }
+}
+
+#[test]
+fn newer_strong_value_of_second_node_is_reported() {
+    let (pair, lock) = (Pair::new(), ObjectKey::from_names("strong.locks", "l").expect("a name"));
+    let [older, newer] = ["older", "newer"].map(|text| {
+        pair.removed.state().millis += 1;
+        run_now(db(&pair.removed).set(lock.clone(), text.into(), Expiry::Never));
+        pair.row(&lock)
+    });
+    pair.cluster.state().millis += 100;
+    let rescue = |row| run_now(db(&pair.cluster).rescue(&lock, row, DoubtfulPolicy::Merge));
+    let conflict = Conflict(RescueConflict::OtherStrongState);
+    assert_eq!([&older, &older, &newer].map(rescue), [Merged, Known, conflict]);
 }
 
 #[test]
@@ -152,14 +208,14 @@ fn rescued_hash_keeps_expiry_and_newer_fields() {
 fn deleted_members_stay_deleted() {
     let pair = Pair::new();
     send(&pair.removed, &["SADD k a b c"]);
-    assert_eq!(pair.rescue_members(Container::Set, &["a", "b"]), [RescueOutcome::Merged; 2]);
+    assert_eq!(pair.rescue_members(Container::Set, &["a", "b"]), [Merged; 2]);
     send(&pair.cluster, &["SREM k a"]);
-    assert_eq!(pair.rescue_members(Container::Set, &["a", "b"]), [RescueOutcome::Known; 2]);
+    assert_eq!(pair.rescue_members(Container::Set, &["a", "b"]), [Known; 2]);
     assert_eq!(pair.cluster.command(0, "SCARD k"), Reply::Integer(1));
     // The cluster never had the row for `c`, but its delete still covers `c`, because the head records the
     // insertion.
     send(&pair.cluster, &["DEL k", "SADD k d"]);
-    assert_eq!(pair.rescue_members(Container::Set, &["a", "b", "c"]), [RescueOutcome::Known; 3]);
+    assert_eq!(pair.rescue_members(Container::Set, &["a", "b", "c"]), [Known; 3]);
     assert_eq!(pair.cluster.command(0, "SCARD k"), Reply::Integer(1));
 }
 
@@ -170,7 +226,7 @@ fn row_from_earlier_round_is_merged_only_on_request() {
     pair.pass_collection_round();
     assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), RescueOutcome::Doubtful);
     assert_eq!(pair.cluster.command(0, "EXISTS k"), Reply::Integer(0));
-    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Merge), RescueOutcome::Merged);
+    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Merge), Merged);
     assert_eq!(pair.cluster.command(0, "GET k"), Reply::text("5"));
 }
 

@@ -82,6 +82,8 @@ pub(crate) const CHANGE_IN_PROGRESS: Kind =
 pub(crate) const NOT_EMPTY: Kind = kind(409, "not-empty", "The database has keys");
 pub(crate) const DATABASE_STRONG: Kind =
     kind(409, "database-strong", "The Redis database is strong");
+pub(crate) const RESCUE_CONFLICT: Kind =
+    kind(409, "rescue-conflict", "The row can't be merged safely");
 pub(crate) const NOTHING_STAGED: Kind = kind(409, "nothing-staged", "Nothing is staged");
 pub(crate) const PLAN_IMPOSSIBLE: Kind =
     kind(409, "plan-impossible", "The staged changes can't be planned");

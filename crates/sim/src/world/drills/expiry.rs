@@ -5,10 +5,10 @@ use std::time::Duration;
 use stator_core::object::{Container, ObjectKey};
 use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::token::Partition;
-use stator_core::types::{Document, Seen, Update};
+use stator_core::types::{Document, Update};
 use stator_db::{
     BulkDelete, DoubtfulPolicy, Draft, Error, Expiry, KeyScan, Mutation, Preconditions,
-    RescueOutcome,
+    RescueOutcome, RescuedRow,
 };
 
 use super::{Drill, add, in_field, key, run_drill};
@@ -224,7 +224,7 @@ fn expired_counter_can_be_rescued() {
         drill.update(0, &old, add(1), Expiry::At(drill.in_seconds(1)));
         drill.wait(2);
         let state = durable_object(&drill.world.nodes[0].disk, &old).expect("it is stored");
-        let row = Seen { state, ..Seen::default() };
+        let row = RescuedRow { state, ..RescuedRow::default() };
         let result =
             drill.call(0, async move |db| db.rescue(&new, &row, DoubtfulPolicy::Merge).await);
         assert_eq!(result, Ok(RescueOutcome::Merged));

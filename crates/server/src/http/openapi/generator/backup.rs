@@ -76,13 +76,13 @@ pub(super) fn rescue() -> PathItems {
     let response = document("The outcome.", "RescueResponse", json!({ "outcome": "merged" }));
     let write = operation(
         "backup",
-        "Merges a row of a typed object that only a removed node has.",
+        "Merges a row that only a removed node has.",
         "For `stator cluster rescue`. The name and the state are in the format of the store.",
     )
     .operation_id(Some("rescue"))
     .request_body(Some(parts::body("The row.", "RescueRequest", example)))
     .response("200", response);
-    let extra_errors: &[Kind] = &[kind::BATCH_TOO_LARGE];
+    let extra_errors: &[Kind] = &[kind::RESCUE_CONFLICT];
     let write = with_problems(
         write,
         Intent::Write,

@@ -150,6 +150,9 @@ fn rescue() -> Value {
         "state": property("string", "The encoded state, in base64."),
         "round": property("integer", "The collection round of the row's partition on that node."),
         "with_doubtful": property("boolean", "Merges the row even if it may have been deleted."),
+        "source": property("string", "That node's relation to the cluster: `member`, `diverged` or `foreign`."),
+        "fence": property("integer", "A strong key's highest fencing token."),
+        "cluster_round": property("integer", "For a strong key, the highest collection round of its present owners."),
     });
     object(&["name", "state", "round"], properties)
 }

@@ -1,0 +1,144 @@
+//! A rescue overwrites no later write and revives no deleted value, in any order and however often it runs (rule 33).
+
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use stator_core::object::ObjectKey;
+use stator_core::protocol::collect::CollectRound;
+use stator_core::quorum::{Level, QuorumSettings};
+use stator_db::RescueOutcome::{Known, Merged, Superseded};
+use stator_db::{Db, DoubtfulPolicy, Expiry, RescueOutcome, RescuedRow};
+
+use super::failing_node::{FailingNode, Hook};
+use super::{Drill, key, run_drill};
+use crate::inspect::durable_object;
+
+fn with_one_replica(db: Db<'_>) -> Db<'_> {
+    let one = Some(Level::One);
+    db.with_quorum(QuorumSettings { r: one, w: one, ..QuorumSettings::default() })
+}
+
+fn stored_row(drill: &Drill, node: usize, key: &ObjectKey) -> RescuedRow {
+    let state = durable_object(&drill.world.nodes[node].disk, key).expect("it is stored");
+    RescuedRow { state, cluster_round: Some(CollectRound(0)), ..RescuedRow::default() }
+}
+
+/// Replaces a value on a node that is cut off, and returns its row.
+fn write_alone(drill: &mut Drill, node: usize, key: &ObjectKey, text: &'static str) -> RescuedRow {
+    let target = key.clone();
+    let result = drill.call(node, async move |db| {
+        let db = with_one_replica(db);
+        db.delete(target.clone(), None).await?;
+        db.set(target, text.into(), Expiry::Never).await
+    });
+    result.expect("one replica is enough");
+    drill.wait(1);
+    stored_row(drill, node, key)
+}
+
+fn rescue(drill: &mut Drill, node: usize, key: &ObjectKey, row: &RescuedRow) -> RescueOutcome {
+    let (key, row) = (key.clone(), row.clone());
+    let result = drill.call(node, async move |db| {
+        with_one_replica(db).rescue(&key, &row, DoubtfulPolicy::Skip).await
+    });
+    result.expect("the rescue succeeds")
+}
+
+/// Tries every sequence of four steps: a rescue of one of three generations of a value, or a client's delete.
+#[test]
+fn rescues_and_deletes_match_model_in_any_order() {
+    const VALUES: [&str; 3] = ["first", "second", "third"];
+    run_drill(3, 1, |drill| {
+        drill.split(&[2], 60);
+        drill.wait(10);
+        let histories = ["default", "redis.0"].map(|bucket| {
+            (bucket, VALUES.map(|text| write_alone(drill, 2, &key(bucket, "source"), text)))
+        });
+        drill.kill(&[2]);
+        for (bucket, rows) in &histories {
+            for order in 0..256_usize {
+                let key = key(bucket, order.to_string());
+                let (mut newest, mut expected, mut is_overwritten) = (None, "", false);
+                for (step, choice) in (0..4).map(|step| (step, order >> (2 * step) & 3)) {
+                    if let Some(row) = rows.get(choice) {
+                        rescue(drill, step % 2, &key, row);
+                        if Some(choice) > newest && !is_overwritten {
+                            (newest, expected) = (Some(choice), VALUES[choice]);
+                        }
+                    } else if !expected.is_empty() {
+                        let key = key.clone();
+                        let delete = async |db: Db<'_>| db.delete(key, None).await;
+                        drill.call(step % 2, delete).expect("the delete succeeds");
+                        (expected, is_overwritten) = ("", *bucket == "redis.0");
+                    }
+                    assert_eq!(drill.get(0, &key).as_deref(), Ok(expected), "{key}, step {step}");
+                }
+            }
+        }
+    });
+}
+
+#[test]
+fn later_write_that_is_only_in_hints_survives_rescue() {
+    run_drill(5, 1, |drill| {
+        let session = key("redis.0", "session");
+        let nodes = drill.nodes_for(&session);
+        drill.split(&nodes[..1], 30);
+        drill.wait(10);
+        let row = write_alone(drill, nodes[0], &session, "old");
+        drill.kill(&nodes[..1]);
+        drill.split(&nodes[3..], 30);
+        drill.wait(10);
+        drill.set(nodes[3], &session, "new", Expiry::Never);
+        assert_eq!(rescue(drill, nodes[1], &session, &row), Merged);
+        drill.wait(90);
+        assert_eq!(drill.get(nodes[1], &session).as_deref(), Ok("new"));
+    });
+}
+
+#[test]
+fn delete_that_second_rescue_cannot_see_stays_in_force() {
+    run_drill(3, 1, |drill| {
+        let cart = key("default", "cart");
+        drill.split(&[2], 30);
+        drill.split(&[1], 30);
+        drill.wait(10);
+        let row = write_alone(drill, 2, &cart, "apple");
+        drill.kill(&[2]);
+        assert_eq!(rescue(drill, 0, &cart, &row), Merged);
+        let delete =
+            async |db: Db<'_>| with_one_replica(db).delete(key("default", "cart"), None).await;
+        drill.call(0, delete).expect("the delete succeeds");
+        assert_eq!(rescue(drill, 1, &cart, &row), Merged);
+        drill.wait(120);
+        assert_eq!(drill.get(1, &cart).as_deref(), Ok(""));
+    });
+}
+
+#[test]
+fn strong_key_deleted_between_read_and_write_stays_deleted() {
+    let create_and_delete: Hook = |node, _, number| {
+        async move {
+            if number == 1 {
+                let (db, lock) = (node.db(), key("strong.locks", "lock"));
+                db.set(lock.clone(), "mine".into(), Expiry::Never).await.expect("it is created");
+                db.remove(lock).await.expect("it is deleted");
+            }
+            None
+        }
+        .boxed()
+    };
+    run_drill(3, 1, |drill| {
+        let [source, lock] = ["source", "lock"].map(|name| key("strong.locks", name));
+        drill.set(0, &source, "mine", Expiry::Never);
+        drill.wait(1);
+        let (row, target) = (stored_row(drill, 0, &source), lock.clone());
+        let outcome = drill.call_node(1, async move |node| {
+            let node = FailingNode::new(node, usize::MAX, Some(create_and_delete));
+            let db = Db::new(&node, Duration::from_secs(2), usize::MAX);
+            db.rescue(&target, &row, DoubtfulPolicy::Skip).await
+        });
+        assert!(matches!(outcome, Ok(Known | Superseded)), "{outcome:?}");
+        assert_eq!(drill.get(2, &lock).as_deref(), Ok(""));
+    });
+}
