@@ -176,6 +176,21 @@ fn total_loss_degrades_cluster_until_acknowledged() {
 }
 
 #[test]
+fn loss_cannot_be_acknowledged_while_owner_recovers() {
+    let mut cluster = Cluster::with_founder_flags(2, &["--partitions", "8"]);
+    assert_eq!(cluster.converge("2m"), Ok(()));
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    let node = &mut cluster.nodes[0];
+    node.lose_store();
+    node.start(&[]);
+    wait_until("the command names the recovering owner", || {
+        let output = node.cli(&["cluster", "acknowledge-loss"]);
+        assert!(!output.status.success());
+        stderr(&output).contains("n1: it is still being filled").then_some(())
+    });
+}
+
+#[test]
 fn only_single_node_on_disk_reports_its_lost_store() {
     for (engine, expected) in [("disk", "Degraded"), ("memory", "Healthy")] {
         let dir = tempfile::tempdir().expect("a temporary directory");
