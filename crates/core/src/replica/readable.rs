@@ -108,6 +108,15 @@ impl Recovery {
         })
     }
 
+    /// Whether this node is in sync with an owner that received all writes. At level `New`, they bypass the departing ones.
+    fn has_full_source(&self, view: &View, partition: Partition) -> bool {
+        let late_move = view.transition.as_deref().filter(|change| {
+            change.level(partition) == Some(MoveLevel::New) && change.to().cancellation.is_none()
+        });
+        let is_bypassed = |node| late_move.is_some_and(|change| change.is_leaving(node, partition));
+        self.synced_with.iter().any(|&node| !is_bypassed(node))
+    }
+
     /// Whether this node has all of the partition's surviving data. This holds if it is in sync with all
     /// other owners, or if they all lost their data too and it has pulled from each of them since detecting
     /// the last loss.
@@ -407,7 +416,8 @@ impl ReadablePartitions {
             let is_total_loss = !recovery.covers_region_and_half(view, read_ring, partition);
             let expects_data =
                 !recovery.lost.is_empty() || !(recovery.is_incoming || self.is_in_memory);
-            if recovery.is_total_loss || expects_data && recovery.synced_with.is_empty() {
+            if recovery.is_total_loss || expects_data && !recovery.has_full_source(view, partition)
+            {
                 total_losses += 1;
                 self.total_losses.insert(partition);
                 batch.put(Keyspace::Meta, total_loss_key(partition), Bytes::from_static(LOST));

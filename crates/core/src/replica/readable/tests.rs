@@ -1,6 +1,9 @@
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::*;
+use crate::ring::tests::single_partition_ring;
+use crate::ring::transfer::Transition;
 
 const PARTITION: Partition = Partition::new(3);
 
@@ -54,6 +57,29 @@ fn one_intact_owner_does_not_cover_two_losses() {
     assert!(!readable.unreadable[&PARTITION].is_complete([first, second].iter()));
     readable.record_synced(PARTITION, second, at(25));
     assert!(readable.unreadable[&PARTITION].is_complete([first, second].iter()));
+}
+
+#[test]
+fn refill_from_departing_owner_is_total_loss_once_writes_bypass_it() {
+    let (partition, [me, leaver]) = (Partition::new(0), [1, 2].map(NodeId::new));
+    for (level, is_lost) in [(MoveLevel::ReadNew, false), (MoveLevel::New, true)] {
+        let from = single_partition_ring(2, 2);
+        let mut to = from.clone();
+        (to.version, to.table) = (from.version.next(), vec![[me].into_iter().collect()]);
+        let to = Arc::new(to);
+        let mut transition = Transition::new(Arc::new(from), Arc::clone(&to)).expect("it moves");
+        transition.raise_level(partition, level);
+        let view = View { ring: Some(to), transition: Some(transition.into()), ..View::alone(me) };
+
+        let (mut commits, mut out) = (CommitQueue::default(), Effects::new());
+        let (mut readable, now) = (ReadablePartitions::default(), Instant::default());
+        readable.on_store_lost(now, BootNumber(2), [partition], &mut commits, &mut out);
+        readable.record_synced(partition, leaver, now);
+        readable.record_pulled(partition, leaver);
+        readable.make_readable(&view, &Rounds::default(), &mut commits, &mut out);
+        assert!(readable.contains(partition));
+        assert_eq!(readable.total_losses().contains(&partition), is_lost, "{level:?}");
+    }
 }
 
 #[test]

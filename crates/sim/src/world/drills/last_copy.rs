@@ -10,8 +10,10 @@ use stator_core::protocol::effect::Input;
 use stator_core::protocol::query::{Query, QueryId};
 use stator_core::protocol::request::StrongOutcome;
 use stator_core::replica::may_have_collected;
+use stator_core::ring::transfer::MoveLevel;
 use stator_core::ring::{StagedChange, Weight};
 use stator_core::shard::Shard;
+use stator_core::token::Partition;
 use stator_db::{Expiry, Idempotency, Mutation, MutationOutcome, Preconditions};
 
 use super::{Drill, key, run_drill};
@@ -175,6 +177,38 @@ fn refills_and_moves_are_no_total_loss() {
             drill.wait(60);
         }
         assert_eq!(nodes_reporting_loss(&drill.world), [0; 0]);
+    });
+}
+
+/// Late in a move, writes bypass the departing owner, so a refill from it proves nothing.
+#[test]
+fn write_lost_while_replicas_fall_is_reported() {
+    run_drill(3, 1, |drill| {
+        let cart = key("default", "cart");
+        drill.commit(0, None, StagedChange::Replicas(2));
+        drill.wait(30);
+        let old_owners = drill.nodes_for(&cart);
+        drill.commit(0, None, StagedChange::Replicas(1));
+        drill.wait_until(|world| world.layout.ring.replicas == 1);
+        let owner = drill.nodes_for(&cart)[0];
+        let leaver = old_owners[usize::from(old_owners[0] == owner)];
+        let level = |world: &World, node| {
+            let view = world
+                .view_of(node)
+                .filter(|view| view.ring_version() == world.layout.ring.version)?;
+            view.transition.as_ref()?.level(Partition::new(0))
+        };
+        drill.wait_until(|world| level(world, owner) == Some(MoveLevel::New));
+        drill.kill(&[leaver]);
+        drill.wait(2);
+        drill.set(owner, &cart, "apple", Expiry::Never);
+        wipe(drill, &[owner]);
+        drill.start(&[owner]);
+        drill.wait(20);
+        drill.start(&[leaver]);
+        drill.wait(120);
+        assert_eq!(drill.get(owner, &cart).as_deref(), Ok(""));
+        assert_eq!(nodes_reporting_loss(&drill.world), [owner]);
     });
 }
 
