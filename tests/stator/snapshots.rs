@@ -186,7 +186,7 @@ fn loss_cannot_be_acknowledged_while_owner_recovers() {
     wait_until("the command names the recovering owner", || {
         let output = node.cli(&["cluster", "acknowledge-loss"]);
         assert!(!output.status.success());
-        stderr(&output).contains("n1: it is still being filled").then_some(())
+        stderr(&output).contains("n1 is still being filled").then_some(())
     });
 }
 

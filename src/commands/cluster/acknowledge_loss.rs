@@ -13,11 +13,14 @@ use crate::output;
 pub(super) async fn run(connection: Connection) -> CommandResult {
     let client = connection.admin_client().await?;
     let cluster = client.cluster_id().await?;
-    // A replica records a loss only once it is readable, so ask before the acknowledgement.
+    // A replica records a loss only once it is readable.
     let status = query_status(&client, Detail::Sums).await?;
-    let recovering = (status.responses())
-        .filter(|node| node.not_counting > 0)
-        .map(|node| format!("{}: it is still being filled", node.name));
+    if let Some(node) = status.responses().find(|node| node.not_counting > 0) {
+        let text = format!("{} is still being filled, and may report a loss later", node.name);
+        return Err(
+            Failure::new(text).with_advice("run the command again once `stator verify` passes")
+        );
+    }
     let query = async |node: Client| acknowledge(&node.with_cluster(cluster.as_deref())).await;
     let survey = query_all(&client, query, |loss| (&loss.id, &loss.name)).await?;
     let partitions: BTreeSet<u32> =
@@ -27,13 +30,10 @@ pub(super) async fn run(connection: Connection) -> CommandResult {
         .filter_map(|SurveyEntry { member, response }| {
             Some(format!("{}: {}", member.name, response.as_ref().err()?))
         })
-        .chain(recovering)
         .collect();
     if !failures.is_empty() {
         let text = format!("some members may still report a loss ({})", failures.join("; "));
-        return Err(
-            Failure::new(text).with_advice("run the command again once `stator verify` passes")
-        );
+        return Err(Failure::new(text).with_advice("fix that, and run the command again"));
     }
     if connection.json {
         output::json(&json!({ "partitions": partitions }))?;
