@@ -322,3 +322,23 @@ fn equal_bytes_with_another_expiry_are_rescued_once() {
     assert_eq!(rescue()["put_back"], 2);
     assert_eq!(rescue()["put_back"], 0);
 }
+
+#[test]
+fn new_cluster_gets_reused_buckets_strong_databases_and_higher_versions() {
+    let (_old_dir, mut old) = Node::standalone(&[]);
+    let (_new_dir, new) = Node::standalone(&["--strong-databases"]);
+    for line in
+        ["put carts old v", "bucket drop carts --yes", "put carts new v", "put strong.locks l v"]
+    {
+        assert_success(&old.cli(&line.split(' ').collect::<Vec<_>>()));
+    }
+    Redis::connect(&old.resp).command("SET plain v");
+    let version = version_of(&old, "strong.locks/l");
+    old.stop();
+    let data = old.data.to_str().expect("a plain path");
+    assert_success(&new.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]));
+    let status = |key| new.send(&Request::get(format!("/v1/kv/carts/{key}"))).status;
+    assert_eq!(["old", "new"].map(status), [404, 200]);
+    assert_eq!(Redis::connect(&new.resp).command("GET plain"), "v");
+    assert!(version_of(&new, "strong.locks/l") > version);
+}

@@ -35,6 +35,9 @@ pub struct RescueRequest {
     /// For a strong key, the highest collection round of its present owners. Without it, the key is doubtful.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_round: Option<u64>,
+    /// For a member, when its set or map expires on the removed node, in Unix milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub head_expires_at: Option<u64>,
 }
 
 /// How a removed node's history relates to the cluster's.
@@ -81,6 +84,7 @@ impl RescueRequest {
             source: None,
             fence: None,
             cluster_round: None,
+            head_expires_at: None,
         }
     }
 }

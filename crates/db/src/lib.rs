@@ -54,9 +54,7 @@ pub use keys::KeyScan;
 pub use node::{KeyLock, Node};
 pub use objects::{Idempotency, Mutation, MutationOutcome, Preconditions, Put};
 pub use regions::ConfirmedReads;
-pub use rescue::{
-    DoubtfulPolicy, RescueConflict, RescueOutcome, RescuedRow, RowSource, has_live_value,
-};
+pub use rescue::{DoubtfulPolicy, RescueConflict, RescueOutcome, RescuedRow, RowSource, has_value};
 pub use scan::{Scan, Throttle, ThrottledScan};
 pub use strong::{Draft, Watch};
 pub use typed::{MAX_DOCUMENT_BYTES, UpdateOutcome, outline};

@@ -7,15 +7,16 @@
 mod verdict;
 
 use stator_core::feature::Feature;
-use stator_core::object::{ObjectKey, ObjectState, Value};
+use stator_core::object::{Generation, ObjectKey, ObjectState, Value};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::request::{GetResponse, StrongOutcome};
+use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::replica::may_have_collected;
 use stator_core::strong::{self, Condition, Revision, Write};
 use stator_core::time::{Stamp, WallTime};
-use stator_core::types::{Change, Head, Seen, member_value};
+use stator_core::types::{Change, Head, Seen};
 
-use crate::typed::{put, retry};
+use crate::typed::{TypedObject, put, retry};
 use crate::{Db, Error};
 
 /// A row from a removed node's objects or hints.
@@ -29,6 +30,8 @@ pub struct RescuedRow {
     pub fence: Option<u64>,
     /// For a strong key, the highest round of its present owners, which a strong read doesn't return.
     pub cluster_round: Option<CollectRound>,
+    /// For a member, when its set or map expires on that node.
+    pub head_expires_at: Option<WallTime>,
 }
 
 /// How a removed node's history relates to the cluster's.
@@ -71,17 +74,21 @@ pub enum RescueConflict {
         "its expired counter, set or map would expire the cluster's value too: check it by hand"
     )]
     ExpiredValue,
-    #[error("it uses last-write-wins, which would drop the cluster's siblings: check it by hand")]
+    #[error("it would hide the cluster's value, which has another type: check it by hand")]
+    OtherType,
+    #[error("its value depends on last-write-wins: rescue it into a bucket with conflicts=lww")]
     OtherRule,
     #[error("older members can't merge it beside an expired counter, set or map: upgrade them")]
     OldMembers,
-    #[error("its bucket was dropped in one of the two clusters")]
+    #[error(
+        "this cluster has dropped its bucket, perhaps after the write: rescue it into a new cluster"
+    )]
     ForeignDrop,
     #[error(
         "the cluster has missed a drop of its bucket: export anything that you still need from it, and drop it"
     )]
     MissedDrop,
-    #[error("its database was made strong: rescue it into a new cluster, and export it from there")]
+    #[error("its database is strong: rescue it into a new cluster, and export it from there")]
     MadeStrong,
 }
 
@@ -92,16 +99,10 @@ pub enum DoubtfulPolicy {
     Merge,
 }
 
-/// Whether the removed node's readers would see a value in this row. `head` is a member's head, if that node has it.
-pub fn has_live_value(
-    key: &ObjectKey,
-    state: &ObjectState,
-    head: Option<&Head>,
-    now: WallTime,
-) -> bool {
-    let Some((container, _)) = key.member() else { return verdict::is_live(state, now) };
-    head.is_none_or(|head| head.container(now) == Some(container))
-        && member_value(state, head.map(|head| head.floor).unwrap_or_default()).is_some()
+/// Whether a row has a value, even an expired one: only the cluster's clock decides that. `head` is a member's head, if the
+/// removed node has it.
+pub fn has_value(key: &ObjectKey, state: &ObjectState, head: Option<&Head>) -> bool {
+    verdict::is_visible(key, state, head, WallTime::default())
 }
 
 impl RescuedRow {
@@ -125,13 +126,23 @@ impl Db<'_> {
         row: &RescuedRow,
         policy: DoubtfulPolicy,
     ) -> Result<RescueOutcome, Error> {
-        let view = self.node.view();
+        let (view, now) = (self.node.view(), self.now());
+        let is_live = verdict::is_visible(key, &row.state, None, now)
+            && row.head_expires_at.is_none_or(|at| at > now);
+        if !is_live && row.fence.is_none() {
+            return Ok(RescueOutcome::Known);
+        }
+        let is_foreign = row.source == RowSource::Foreign;
+        // Another cluster's drops mean nothing here.
+        let key = &if is_foreign { key.in_generation(Generation::FIRST) } else { key.clone() };
         let generation = view.lifecycles.generation(key.bucket());
         // Making a database strong counts as its last drop.
-        if let Some(bucket) = view.lifecycles.replacement(key.bucket())
-            && generation.0.checked_sub(1) == Some(key.generation().0)
+        let is_converted = view.lifecycles.replacement(key.bucket()).is_some()
+            && generation.0.checked_sub(1) == Some(key.generation().0);
+        if let Some(database) = key.bucket().redis_database()
+            && (is_converted || is_foreign && view.is_strong_database(database))
         {
-            return self.rescue_converted(bucket, key, row, policy).await;
+            return self.rescue_converted(database, key, row, policy).await;
         }
         if generation != key.generation() {
             return Ok(match row.source {
@@ -147,8 +158,6 @@ impl Db<'_> {
         if !row.state.entries().is_empty() || !view.all_support(Feature::Types) {
             self.enable_types().await?;
         }
-        let state = verdict::with_rule(&row.state, view.bucket(key.bucket()).fixed.conflicts);
-        let row = &RescuedRow { state, ..*row };
         retry(|| async move {
             let scope = self.budget.scope();
             self.with_budget(&scope).merge_row(key, row, policy).await
@@ -171,16 +180,27 @@ impl Db<'_> {
         if !verdict::has_unseen_write(&row.state, &current) {
             return Ok(RescueOutcome::Known);
         }
+        let rule = self.node.view().bucket(key.bucket()).fixed.conflicts.max(current.rule());
+        let Some(state) = verdict::with_rule(&row.state, rule) else {
+            return Ok(RescueOutcome::Conflict(RescueConflict::OtherRule));
+        };
+        let row = &RescuedRow { state, ..*row };
         let (now, merged) = (self.now(), current.clone().merge(row.state.clone()));
+        let is_skipped = row.may_be_collected(round) && policy == DoubtfulPolicy::Skip;
         let mut head_stamps = None;
         if key.is_member() {
-            let head = Head::from_state(&self.get_row(key.head()).await?.state);
-            if !has_live_value(key, &merged, Some(&head), now) {
-                return Ok(RescueOutcome::Known);
+            let head = self.read_head(key, &merged).await?;
+            if verdict::is_member_hidden(key, row, &current, &merged, &head, now) {
+                // Its head may have been skipped too.
+                return Ok(if is_skipped { RescueOutcome::Doubtful } else { verdict::hidden(row) });
             }
             head_stamps = Some((head.floor, Stamp::default()));
         } else if let Some(outcome) = verdict::judge_head(row, &current, &merged, now) {
             return Ok(outcome);
+        } else if verdict::hides_other_type(&row.state, &current, &merged, now)
+            && !TypedObject::read(self, key).await?.is_empty_collection().await?
+        {
+            return Ok(RescueOutcome::Conflict(RescueConflict::OtherType));
         } else if Head::from_state(&merged).has_expired(now) && !self.node.view().all_upgraded {
             // They would delete the plain values together with the typed one.
             return Ok(RescueOutcome::Conflict(RescueConflict::OldMembers));
@@ -188,21 +208,33 @@ impl Db<'_> {
         if verdict::may_count_twice(row, &current, &merged, round) {
             return Ok(RescueOutcome::MayBeCounted);
         }
-        if row.may_be_collected(round) && policy == DoubtfulPolicy::Skip {
+        if is_skipped {
             return Ok(RescueOutcome::Doubtful);
         }
         // A replica at a later round refuses this put, and the checks above are then repeated.
-        let own_round = if row.source == RowSource::Member { row.round } else { round };
-        let seen =
-            Some(Seen { round: round.max(own_round).0, generation, state: row.state.clone() });
+        let seen = Some(Seen { round: round.0, generation, state: row.state.clone() });
         put(self, key.clone(), Change { seen, head_stamps, ..Change::default() }).await?;
         Ok(RescueOutcome::Merged)
+    }
+
+    /// Reads a member's head. If that hides the member, it asks all replicas, since a weak quorum may miss the head that was
+    /// rescued just before.
+    async fn read_head(&self, member: &ObjectKey, state: &ObjectState) -> Result<Head, Error> {
+        let head = Head::from_state(&self.get_row(member.head()).await?.state);
+        if verdict::is_visible(member, state, Some(&head), self.now()) {
+            return Ok(head);
+        }
+        let db = self.clone().with_quorum(QuorumSettings { r: Some(Level::All), ..self.quorum });
+        match db.get_row(member.head()).await {
+            Err(error) if error.is_unavailable() => Ok(head),
+            result => Ok(Head::from_state(&result?.state)),
+        }
     }
 
     /// Rescues a row of a Redis database that was made strong. That dropped its tombstones, so all rows are doubtful.
     async fn rescue_converted(
         &self,
-        strong_bucket: String,
+        database: u8,
         key: &ObjectKey,
         row: &RescuedRow,
         policy: DoubtfulPolicy,
@@ -213,8 +245,9 @@ impl Db<'_> {
         if key.is_member() || Head::from_state(&row.state).value.is_some() {
             return Ok(RescueOutcome::Conflict(RescueConflict::MadeStrong));
         }
-        let key = ObjectKey::from_names(strong_bucket, key.key().as_bytes().clone())
-            .expect("both names are valid");
+        let key =
+            ObjectKey::from_names(format!("strong.redis.{database}"), key.key().as_bytes().clone())
+                .expect("both names are valid");
         let source = if row.source == RowSource::Member { RowSource::Diverged } else { row.source };
         self.rescue_strong(&key, &RescuedRow { source, ..row.clone() }, policy).await
     }

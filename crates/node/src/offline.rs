@@ -8,6 +8,7 @@ use bytes::Bytes;
 use stator_core::encoded::EncodedState;
 use stator_core::hints::{Hint, HintKey};
 use stator_core::identity::{ClusterId, NodeId};
+use stator_core::lifecycle::Lifecycles;
 use stator_core::object::{ObjectKey, ObjectState, StrongState};
 use stator_core::protocol::store::{KeyRange, Keyspace, ScanItem, Store, StoreError};
 use stator_core::replica::{Rounds, StoreKey, decode_record};
@@ -32,6 +33,7 @@ pub struct OfflineStore {
     node: NodeId,
     store: Arc<dyn Store>,
     rounds: Rounds,
+    lifecycles: Lifecycles,
     ring: Arc<Ring>,
     /// A stack of the remaining scans, with the current one on top.
     scans: Vec<Scan>,
@@ -90,6 +92,11 @@ impl OfflineStore {
             node: identity.node,
             store,
             rounds,
+            lifecycles: identity
+                .cluster
+                .as_ref()
+                .map(|(_, facts)| facts.lifecycles())
+                .unwrap_or_default(),
             ring,
             scans: scans.collect(),
             _data_dir: data_dir,
@@ -107,7 +114,7 @@ impl OfflineStore {
     }
 
     /// Returns the next objects, or an empty batch at the end. Members come in later batches than their
-    /// heads. Rows without a readable key are only counted.
+    /// heads. Rows without a readable key are only counted, and those of dropped buckets are skipped.
     pub fn next_batch(&mut self) -> Result<Vec<OfflineObject>, StoreError> {
         while let Some(Scan { keyspace, range, is_member_pass }) = self.scans.pop() {
             let rows = self.store.scan(keyspace, &range, SCAN_BATCH_SIZE)?;
@@ -118,6 +125,7 @@ impl OfflineStore {
             for row in rows {
                 match self.decode_row(keyspace, row) {
                     Some((object, _)) if object.key.is_member() != is_member_pass => {}
+                    Some((object, _)) if self.lifecycles.is_dropped(&object.key) => {}
                     Some((object, owner)) => {
                         let head = is_member_pass.then(|| self.head(&object.key, owner)).flatten();
                         objects.push(OfflineObject { head, ..object });

@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::path::Path;
-use std::time::SystemTime;
 
 use futures_util::{StreamExt, stream};
 use serde::Serialize;
@@ -15,7 +14,7 @@ use stator_client::{
 use stator_core::object::{BucketName, ObjectKey};
 use stator_core::time::WallTime;
 use stator_core::types::Seen;
-use stator_db::has_live_value;
+use stator_db::has_value;
 use stator_node::{OfflineObject, OfflineStore};
 use stator_tool::owners::Owners;
 use tokio::sync::{Mutex, Semaphore};
@@ -54,7 +53,6 @@ struct Rescue {
     owners: Owners,
     source: RescueSource,
     with_doubtful: bool,
-    now: WallTime,
     /// How often each bucket was dropped.
     drops: Mutex<HashMap<BucketName, u64>>,
     bytes_in_flight: Semaphore,
@@ -93,13 +91,11 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
     if let Some(gap) = node_data.gap {
         anstream::eprintln!("warning: {gap}; the rest is rescued");
     }
-    let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let rescue = Rescue {
         owners: Owners::discover(&client).await?,
         client,
         source,
         with_doubtful,
-        now: WallTime::from_millis(since_epoch.as_millis() as u64),
         drops: Mutex::default(),
         bytes_in_flight: Semaphore::new(MAX_BYTES_IN_FLIGHT),
     };
@@ -111,7 +107,12 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
         if batch.is_empty() {
             break;
         }
-        max_version = max_version.max(batch.iter().filter_map(highest_token).max());
+        let highest = batch.iter().filter_map(highest_token).max();
+        // Restored keys must get versions above their old ones.
+        if with_doubtful && highest > max_version {
+            rescue.raise_versions(highest).await?;
+        }
+        max_version = max_version.max(highest);
         let mut results = stream::iter(batch)
             .map(async |object| (rescue.send(&object).await, object.key))
             .buffer_unordered(CONCURRENCY);
@@ -120,10 +121,9 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
         }
     }
     totals.unreadable = node_data.unreadable;
-    if let Some(version) = max_version.filter(|_| source != RescueSource::Member)
-        && let Some(warning) = raise_versions(&rescue.client, version).await?
-    {
-        anstream::eprintln!("warning: {warning}");
+    // Any earlier, this would have made all other rows doubtful.
+    if !with_doubtful {
+        rescue.raise_versions(max_version).await?;
     }
     report(&totals, connection.json)
 }
@@ -158,13 +158,23 @@ fn highest_token(object: &OfflineObject) -> Option<u64> {
 }
 
 impl Rescue {
+    /// Makes new strong versions exceed those that the node has issued outside this cluster.
+    async fn raise_versions(&self, highest: Option<u64>) -> Result<(), Failure> {
+        if let Some(version) = highest.filter(|_| self.source != RescueSource::Member)
+            && let Some(warning) = raise_versions(&self.client, version).await?
+        {
+            anstream::eprintln!("warning: {warning}");
+        }
+        Ok(())
+    }
+
     async fn send(&self, object: &OfflineObject) -> Result<RescueResponse, String> {
         let OfflineObject { key, round, head, fence, .. } = object;
         let state = match &object.state {
             Ok(state) => state,
             Err(reason) => return self.fail_unless_dropped(key, reason.clone()).await,
         };
-        if fence.is_none() && !has_live_value(key, state, head.as_ref(), self.now) {
+        if fence.is_none() && !has_value(key, state, head.as_ref()) {
             return Ok(RescueResponse::Known);
         }
         let bytes = state.encode().len();
@@ -181,6 +191,8 @@ impl Rescue {
         request.with_doubtful = self.with_doubtful;
         request.source = Some(self.source);
         request.fence = *fence;
+        request.head_expires_at =
+            head.as_ref().and_then(|head| head.expires_at).map(WallTime::as_millis);
         if key.bucket().is_strong() && !self.with_doubtful {
             let name = ObjectName { bucket: key.bucket().as_bytes(), key: key.key().as_bytes() };
             request.cluster_round =
@@ -229,7 +241,7 @@ impl Totals {
             Ok(RescueResponse::Merged) => return self.put_back += 1,
             Ok(RescueResponse::Superseded) => {
                 self.known += 1;
-                (&mut self.superseded, "superseded", "the cluster has a later write")
+                (&mut self.superseded, "superseded", "it loses to a write in the cluster")
             }
             Ok(_) => (&mut self.doubtful, "skipped", "the cluster may have deleted it since"),
             Err(reason) => (&mut self.failed, "failed", reason.as_str()),
@@ -257,7 +269,7 @@ fn report(totals: &Totals, json: bool) -> CommandResult {
         ))?;
         if totals.superseded > 0 {
             output::line(&format!(
-                "superseded: {} of the known. The cluster has later writes, which may never have \
+                "superseded: {} of the known. They lose to writes that may never have \
                  seen them. To read them, rescue the node into a new cluster",
                 totals.superseded
             ))?;

@@ -23,7 +23,9 @@ const PREFIX: &[u8] = b"round/";
 /// How far a strong key's ballot may exceed its partition's collection round. A node that lost its store has
 /// forgotten its promises, so it skips ahead by this much to get above all of them. The other owners then
 /// learn the new round from it.
-pub const MAX_BALLOT_LEAD: u64 = 1 << 40;
+pub(crate) const MAX_BALLOT_LEAD: u64 = 1 << 40;
+/// A partition without a surviving owner restarts its rounds at a multiple of this, about 17 s in microseconds.
+pub const LINEAGE_SPAN: u64 = 1 << 24;
 
 /// This node's round for each partition, including partitions that the node does not own.
 #[derive(Clone, Debug, Default)]
@@ -173,7 +175,8 @@ impl Rounds {
             let entry = self.entry(partition);
             // The remainder must not fall, or `may_have_collected` would overlook a collection.
             let excess = (entry.round.0 % MAX_BALLOT_LEAD).saturating_sub(to.0 % MAX_BALLOT_LEAD);
-            let round = CollectRound(to.0 + excess);
+            let mut round = CollectRound(to.0 + excess);
+            round.0 += u64::from(is_first_of_lineage(round) && !is_first_of_lineage(entry.round));
             last = Some(self.set(partition, RoundRecord { round, ..entry }, commits, out));
         }
         last
@@ -214,6 +217,21 @@ impl Rounds {
         let leads = round_at(now).0.saturating_sub(round) / MAX_BALLOT_LEAD + 1;
         let round = CollectRound(round.saturating_add(leads.saturating_mul(MAX_BALLOT_LEAD)));
         self.advance(partition, round, commits, out);
+    }
+
+    /// Starts a new lineage of rounds from the current time, if all owners are dead and this node has heard of none of their
+    /// rounds. Counting from zero again would repeat their rounds and fencing tokens.
+    pub(crate) fn start_lineage(
+        &mut self,
+        partition: Partition,
+        now: WallTime,
+        commits: &mut CommitQueue,
+        out: &mut Effects,
+    ) {
+        if self.get(partition) == CollectRound::default() {
+            let round = CollectRound(round_at(now).0 / LINEAGE_SPAN * LINEAGE_SPAN);
+            self.advance(partition, round, commits, out);
+        }
     }
 
     /// Resets a round that no live owner knows. If this node lost the partition (`has_lost`), strong key
@@ -280,9 +298,15 @@ impl Rounds {
 }
 
 /// Whether a partition that is at round `current` may have had a collection since round `earlier`. A loss only
-/// adds multiples of `MAX_BALLOT_LEAD`: to the earlier round, or to zero if no owner survived.
+/// adds multiples of `MAX_BALLOT_LEAD`: to the earlier round, or to the first of a new lineage if no owner survived.
 pub fn may_have_collected(earlier: CollectRound, current: CollectRound) -> bool {
-    current > earlier && ![earlier.0 % MAX_BALLOT_LEAD, 0].contains(&(current.0 % MAX_BALLOT_LEAD))
+    let is_behind = current < earlier && current.0 / LINEAGE_SPAN == earlier.0 / LINEAGE_SPAN;
+    let is_unchanged = current.0 % MAX_BALLOT_LEAD == earlier.0 % MAX_BALLOT_LEAD;
+    !(is_behind || is_unchanged || is_first_of_lineage(current))
+}
+
+const fn is_first_of_lineage(round: CollectRound) -> bool {
+    round.0.is_multiple_of(LINEAGE_SPAN)
 }
 
 /// The time in microseconds, as a round. It grows faster than any key's version.
@@ -320,7 +344,8 @@ mod tests {
     #[test]
     fn raise_hides_no_collection() {
         let (partition, removed_at) = (Partition::new(0), CollectRound(3));
-        for to in [MAX_BALLOT_LEAD, MAX_BALLOT_LEAD + removed_at.0].map(CollectRound) {
+        for to in [LINEAGE_SPAN, MAX_BALLOT_LEAD, MAX_BALLOT_LEAD + removed_at.0].map(CollectRound)
+        {
             let (mut replica, mut out) = (replica(1), Effects::new());
             replica.advance_round(partition, CollectRound(4), &mut out);
             replica.rounds.raise([partition], to, &mut replica.commits, &mut out);

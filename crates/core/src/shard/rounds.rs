@@ -120,6 +120,15 @@ pub(super) fn skip_rounds_of_dead(cx: &mut StepContext<'_>) {
         let change =
             view.transition.as_ref().filter(|change| is_low || change.is_moving(partition));
         let mut rings = view.ring.iter().chain(change.map(|change| change.from()));
+        let is_dead = |owner| view.dead.contains(owner);
+        if rings.clone().any(|ring| ring.table[partition.index()].iter().all(is_dead)) {
+            cx.replica.rounds.start_lineage(
+                partition,
+                cx.now.wall,
+                &mut cx.replica.commits,
+                cx.out,
+            );
+        }
         if rings.any(|ring| is_mostly_dead(&ring.table[partition.index()], &view.dead)) {
             cx.replica.rounds.skip_dead(partition, cx.now.wall, &mut cx.replica.commits, cx.out);
         }

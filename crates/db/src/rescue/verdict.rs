@@ -1,13 +1,14 @@
 //! Compares a rescued row with the cluster's, and finds the merges that would hide, expire or double a value.
 
 use stator_core::object::{
-    Cell, ConflictRule, Content, ObjectState, Sibling, StrongState, Value, WriteId, Writer,
+    Amount, Cell, ConflictRule, Content, Entry, ObjectKey, ObjectState, Sibling, StrongState,
+    Value, WriteId, Writer,
 };
 use stator_core::protocol::collect::CollectRound;
-use stator_core::replica::MAX_BALLOT_LEAD;
+use stator_core::replica::LINEAGE_SPAN;
 use stator_core::strong::Revision;
 use stator_core::time::WallTime;
-use stator_core::types::{Document, Head};
+use stator_core::types::{Document, Head, Kind, member_value};
 
 use super::RescueOutcome::{Conflict, Known, Superseded};
 use super::{RescueConflict, RescueOutcome, RescuedRow, RowSource};
@@ -16,9 +17,37 @@ use super::{RescueConflict, RescueOutcome, RescuedRow, RowSource};
 const RESCUE_ID_TAG: u128 = u64::from_be_bytes(*b"rescued:") as u128;
 
 /// Whether readers see a typed or plain value in an object's own row.
-pub(super) fn is_live(state: &ObjectState, now: WallTime) -> bool {
+fn is_live(state: &ObjectState, now: WallTime) -> bool {
     let head = Head::from_state(state);
     head.live(now).is_some() || head.has_plain_value(state, now)
+}
+
+/// Like [`is_live`], but also for a member's row.
+pub(super) fn is_visible(
+    key: &ObjectKey,
+    state: &ObjectState,
+    head: Option<&Head>,
+    now: WallTime,
+) -> bool {
+    let Some((container, _)) = key.member() else { return is_live(state, now) };
+    head.is_none_or(|head| head.container(now) == Some(container))
+        && member_value(state, head.map(|head| head.floor).unwrap_or_default()).is_some()
+}
+
+fn live_kind(state: &ObjectState, now: WallTime) -> Option<Kind> {
+    Head::from_state(state).live(now).map(Document::kind)
+}
+
+/// Whether `merged` shows a value of the type that `part` has.
+fn keeps_type(part: &ObjectState, merged: &ObjectState, now: WallTime) -> bool {
+    if let Some(kind) = live_kind(part, now) {
+        return live_kind(merged, now) == Some(kind);
+    }
+    // A counter doesn't hide a number, but starts from it.
+    let mut values = part.siblings().iter().filter_map(|sibling| sibling.live(now));
+    let is_base = live_kind(merged, now) == Some(Kind::Counter)
+        && values.any(|value| Amount::parse(&value.bytes).is_some());
+    is_base || Head::from_state(merged).has_plain_value(merged, now)
 }
 
 /// Whether `state` contains a write that `other` hasn't seen, ignoring delete markers.
@@ -28,14 +57,53 @@ pub(super) fn has_unseen_write(state: &ObjectState, other: &ObjectState) -> bool
     entries.map(|entry| entry.dot).chain(siblings).any(|dot| !other.vector().covers(dot))
 }
 
-/// Gives a row its bucket's conflict rule, which may differ in another cluster or after a forced recovery.
-pub(super) fn with_rule(state: &ObjectState, rule: ConflictRule) -> ObjectState {
+/// Gives a row its bucket's conflict rule, which may differ in another cluster or after a forced recovery. Returns
+/// `None` if that would reveal a value or a member that last-write-wins has replaced.
+pub(super) fn with_rule(state: &ObjectState, rule: ConflictRule) -> Option<ObjectState> {
     let converted = state.clone().with_rule(rule);
-    // Last-write-wins may have hidden the sibling behind the typed value, or the reverse.
-    let reveals_value = rule < state.rule()
-        && !state.siblings().is_empty()
-        && Head::from_state(&converted).value.is_some();
-    if reveals_value { state.clone() } else { converted }
+    let outline = |state| {
+        let (head, start) = (Head::from_state(state), WallTime::default());
+        (head.has_plain_value(state, start), head.container(start).map(|_| head.floor), head.value)
+    };
+    (rule >= state.rule() || outline(state) == outline(&converted)).then_some(converted)
+}
+
+/// The outcome for a value that readers wouldn't see after the merge.
+pub(super) const fn hidden(row: &RescuedRow) -> RescueOutcome {
+    match row.source {
+        // A restore writes old values with new times.
+        RowSource::Foreign => Conflict(RescueConflict::OtherValue),
+        RowSource::Member | RowSource::Diverged => Superseded,
+    }
+}
+
+/// Whether a member loses to a delete of its collection, or to a later value of its field.
+pub(super) fn is_member_hidden(
+    key: &ObjectKey,
+    row: &RescuedRow,
+    current: &ObjectState,
+    merged: &ObjectState,
+    head: &Head,
+    now: WallTime,
+) -> bool {
+    let [theirs, ours, result] =
+        [&row.state, current, merged].map(|state| member_value(state, head.floor));
+    !is_visible(key, merged, Some(head), now)
+        || matches!(theirs, Some(Document::Register(_))) && result == ours && result != theirs
+}
+
+/// Whether a rescued typed value would hide a value that it never saw. Types compete by rank and not by time, and the
+/// rescued collection may even be empty.
+pub(super) fn hides_other_type(
+    rescued: &ObjectState,
+    current: &ObjectState,
+    merged: &ObjectState,
+    now: WallTime,
+) -> bool {
+    live_kind(rescued, now).is_some()
+        && is_live(current, now)
+        && has_unseen_write(current, rescued)
+        && !keeps_type(current, merged, now)
 }
 
 /// Returns the outcome for an object's own row that must not be merged.
@@ -48,9 +116,6 @@ pub(super) fn judge_head(
     let (rescued, head) = (&row.state, Head::from_state(merged));
     let is_last_write_wins = merged.rule() == ConflictRule::LastWriteWins;
     let has_own_value = is_live(current, now) && has_unseen_write(current, rescued);
-    if has_own_value && merged.rule() != current.rule() {
-        return Some(Conflict(RescueConflict::OtherRule));
-    }
     if has_own_value && head.has_expired(now) && !Head::from_state(current).has_expired(now) {
         return Some(Conflict(RescueConflict::ExpiredValue));
     }
@@ -72,16 +137,7 @@ pub(super) fn judge_head(
             });
         }
     }
-    // A counter doesn't hide a number, but starts from it.
-    let is_behind_typed = is_last_write_wins
-        && is_plain
-        && head.value.is_some_and(|value| !matches!(value, Document::Counter(_)));
-    let is_hidden = is_behind_typed || is_live(rescued, now) && !is_live(merged, now);
-    (is_hidden || !has_unseen_write(merged, current)).then_some(match row.source {
-        // A restore writes old values with new times.
-        RowSource::Foreign => Conflict(RescueConflict::OtherValue),
-        RowSource::Member | RowSource::Diverged => Superseded,
-    })
+    (!keeps_type(rescued, merged, now) || !has_unseen_write(merged, current)).then(|| hidden(row))
 }
 
 /// Whether both versions may stem from one write. `EXPIRE`, `PERSIST` and `GETDEL` keep that write's time (rule 7), so
@@ -107,7 +163,18 @@ pub(super) fn may_count_twice(
     let may_be_restored = row.source == RowSource::Foreign
         && writers(merged).next().is_some()
         && has_unseen_write(current, &row.state);
-    is_folded && row.may_be_collected(round) || may_be_restored
+    // A restore sets the total as a register.
+    let is_set_later = |count: &Entry| {
+        current.entries().iter().any(|total| {
+            matches!(total.cell, Cell::Register(_))
+                && total.slot == count.slot
+                && total.stamp > count.stamp
+        })
+    };
+    let mut new_counts = (merged.entries().iter()).filter(|entry| {
+        matches!(entry.cell, Cell::Count(_)) && !current.vector().covers(entry.dot)
+    });
+    is_folded && row.may_be_collected(round) || may_be_restored || new_counts.any(is_set_later)
 }
 
 fn writers(state: &ObjectState) -> impl Iterator<Item = Writer> {
@@ -140,7 +207,7 @@ pub(super) fn judge_strong(
     // Versions jump after a loss. Without a jump, a majority has kept the key's history.
     let is_continued = highest_version(&ours)
         .checked_sub(highest_version(&row.state))
-        .is_some_and(|lead| lead < MAX_BALLOT_LEAD / 2);
+        .is_some_and(|lead| lead < LINEAGE_SPAN / 2);
     match row.source {
         RowSource::Member if is_continued && !is_later => Known,
         RowSource::Member | RowSource::Diverged if !is_later => Superseded,

@@ -9,7 +9,7 @@ use stator_client::{RescueRequest, RescueResponse, RescueSource};
 use stator_core::access::Permission;
 use stator_core::object::{ObjectKey, ObjectState};
 use stator_core::protocol::collect::CollectRound;
-use stator_core::time::Deadline;
+use stator_core::time::{Deadline, WallTime};
 use stator_db::{DoubtfulPolicy, MAX_REQUEST_BYTES, RescueOutcome, RescuedRow, RowSource};
 
 use crate::http::api_state::SharedApi;
@@ -89,6 +89,7 @@ fn parse(body: Bytes) -> Result<ParsedRequest, Box<dyn std::error::Error>> {
         },
         fence: request.fence,
         cluster_round: request.cluster_round.map(CollectRound),
+        head_expires_at: request.head_expires_at.map(WallTime::from_millis),
     };
     let policy = if request.with_doubtful { DoubtfulPolicy::Merge } else { DoubtfulPolicy::Skip };
     Ok(ParsedRequest { key, row, policy, has_source: request.source.is_some() })

@@ -8,7 +8,7 @@ use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::effect::Input;
 use stator_core::protocol::query::{Query, QueryId};
 use stator_core::protocol::request::{NewValue, Precedence};
-use stator_core::types::{Change, Edit, Update};
+use stator_core::types::{Change, Document, Edit, Update};
 use stator_db::RescueOutcome::{Conflict, Known, Merged, Superseded};
 use stator_db::{Db, DoubtfulPolicy, Expiry, RescueConflict, RescueOutcome, RescuedRow, RowSource};
 use stator_redis::Reply;
@@ -111,7 +111,7 @@ fn value_behind_later_write_is_reported() {
         (RowSource::Foreign, Conflict(RescueConflict::OtherValue)),
     ];
     for (source, expected) in outcomes {
-        for line in ["SET k later", "SADD k later"] {
+        for line in ["SET k later", "SADD k later", "INCR k"] {
             let pair = Pair { source, ..Pair::new() };
             send(&pair.removed, &["SET k v"]);
             pair.cluster.state().millis += 100;
@@ -119,6 +119,32 @@ fn value_behind_later_write_is_reported() {
             assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Merge), expected, "{line}");
         }
     }
+}
+
+#[test]
+fn typed_value_hides_no_other_type() {
+    let writes = ["SET k text", "INCR k", "SADD k a", "HSET k a b", "ZADD k 1 a"];
+    for ours in writes {
+        for theirs in writes[1..].iter().filter(|theirs| **theirs != ours) {
+            let pair = Pair::new();
+            send(&pair.cluster, &[ours]);
+            pair.removed.state().millis += 100;
+            send(&pair.removed, &[theirs]);
+            let outcome = pair.rescue(&head(), DoubtfulPolicy::Skip);
+            let is_reported = matches!(outcome, Superseded | Conflict(RescueConflict::OtherType));
+            assert!(is_reported, "{theirs} over {ours}: {outcome:?}");
+        }
+    }
+}
+
+#[test]
+fn increments_are_not_added_to_total_that_was_set_later() {
+    let pair = Pair::new();
+    send(&pair.removed, &["INCRBY k 5"]);
+    pair.cluster.state().millis += 100;
+    let restore = Update::Set(Document::Counter(5.into()));
+    run_now(db(&pair.cluster).update(&head(), &restore, Expiry::Never));
+    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Merge), RescueOutcome::MayBeCounted);
 }
 
 #[test]
@@ -198,7 +224,7 @@ fn rescued_hash_keeps_expiry_and_newer_fields() {
     send(&pair.removed, &["HSET k a old b old", "HINCRBY k n 2", "EXPIRE k 1000"]);
     pair.cluster.state().millis += 100;
     send(&pair.cluster, &["HSET k a new", "HINCRBY k n 3"]);
-    pair.rescue_members(Container::Map, &["a", "b", "n"]);
+    assert_eq!(pair.rescue_members(Container::Map, &["a", "b", "n"]), [Superseded, Merged, Merged]);
     let fields = ["new", "old", "5"].map(Reply::text).into();
     assert_eq!(pair.cluster.command(0, "HMGET k a b n"), Reply::Array(fields));
     assert_eq!(pair.cluster.command(0, "TTL k"), Reply::Integer(1000));
@@ -215,7 +241,7 @@ fn deleted_members_stay_deleted() {
     // The cluster never had the row for `c`, but its delete still covers `c`, because the head records the
     // insertion.
     send(&pair.cluster, &["DEL k", "SADD k d"]);
-    assert_eq!(pair.rescue_members(Container::Set, &["a", "b", "c"]), [Known; 3]);
+    assert_eq!(pair.rescue_members(Container::Set, &["a", "b", "c"]), [Known, Known, Superseded]);
     assert_eq!(pair.cluster.command(0, "SCARD k"), Reply::Integer(1));
 }
 

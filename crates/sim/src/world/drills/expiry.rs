@@ -218,7 +218,7 @@ fn edit_with_fast_clock_keeps_strong_key_expiry() {
 }
 
 #[test]
-fn expired_counter_can_be_rescued() {
+fn rescue_leaves_out_expired_counter() {
     run_drill(3, 1, |drill| {
         let [old, new] = ["old", "new"].map(|name| key("default", name));
         drill.update(0, &old, add(1), Expiry::At(drill.in_seconds(1)));
@@ -227,7 +227,7 @@ fn expired_counter_can_be_rescued() {
         let row = RescuedRow { state, ..RescuedRow::default() };
         let result =
             drill.call(0, async move |db| db.rescue(&new, &row, DoubtfulPolicy::Merge).await);
-        assert_eq!(result, Ok(RescueOutcome::Merged));
+        assert_eq!(result, Ok(RescueOutcome::Known));
     });
 }
 

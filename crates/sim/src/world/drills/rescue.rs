@@ -6,7 +6,8 @@ use futures_util::FutureExt;
 use stator_core::object::ObjectKey;
 use stator_core::protocol::collect::CollectRound;
 use stator_core::quorum::{Level, QuorumSettings};
-use stator_db::RescueOutcome::{Known, Merged, Superseded};
+use stator_core::ring::StagedChange;
+use stator_db::RescueOutcome::{Doubtful, Known, Merged, Superseded};
 use stator_db::{Db, DoubtfulPolicy, Expiry, RescueOutcome, RescuedRow};
 
 use super::failing_node::{FailingNode, Hook};
@@ -140,5 +141,38 @@ fn strong_key_deleted_between_read_and_write_stays_deleted() {
         });
         assert!(matches!(outcome, Ok(Known | Superseded)), "{outcome:?}");
         assert_eq!(drill.get(2, &lock).as_deref(), Ok(""));
+    });
+}
+
+/// Each new owner makes one collection round, as its predecessor did.
+#[test]
+fn rounds_of_new_owner_are_not_taken_for_removed_ones() {
+    fn collect(drill: &mut Drill, node: usize, key: &ObjectKey) {
+        let target = key.clone();
+        drill.call(node, async |db| db.delete(target, None).await).expect("the delete succeeds");
+        drill.wait_until(|world| durable_object(&world.nodes[node].disk, key).is_none());
+    }
+    run_drill(7, 1, |drill| {
+        let cart = key("default", "cart");
+        drill.commit(0, None, StagedChange::Replicas(1));
+        drill.wait(30);
+        let mut owner = drill.nodes_for(&cart)[0];
+        drill.set(owner, &cart, "old", Expiry::Never);
+        collect(drill, owner, &cart);
+        for _ in 0..2 {
+            drill.set(owner, &cart, "apple", Expiry::Never);
+            let read = drill.call(owner, async |db| db.get_row(key("default", "cart")).await);
+            let round = read.expect("the read succeeds").round;
+            let row = RescuedRow { round, ..stored_row(drill, owner, &cart) };
+            let other = drill.nodes_for(&cart)[1];
+            drill.kill(&[owner]);
+            drill.wait(40);
+            drill.commit(other, Some(owner), StagedChange::RemoveDead);
+            drill.wait(40);
+            owner = drill.nodes_for(&cart)[0];
+            assert_eq!(rescue(drill, owner, &cart, &row), Merged);
+            collect(drill, owner, &cart);
+            assert_eq!(rescue(drill, owner, &cart, &row), Doubtful);
+        }
     });
 }

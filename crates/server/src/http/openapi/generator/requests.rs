@@ -153,6 +153,7 @@ fn rescue() -> Value {
         "source": property("string", "That node's relation to the cluster: `member`, `diverged` or `foreign`."),
         "fence": property("integer", "A strong key's highest fencing token."),
         "cluster_round": property("integer", "For a strong key, the highest collection round of its present owners."),
+        "head_expires_at": property("integer", "For a member, when its set or map expires, in Unix milliseconds."),
     });
     object(&["name", "state", "round"], properties)
 }
