@@ -1,6 +1,7 @@
 //! `stator cluster rescue` recovers every kind of object from a removed node.
 
 use std::process::{Command, Output};
+use std::time::SystemTime;
 
 use crate::harness::{
     Cluster, Node, Redis, Request, assert_success, json, run, stderr, version_to_commit, wait_until,
@@ -336,9 +337,35 @@ fn new_cluster_gets_reused_buckets_strong_databases_and_higher_versions() {
     let version = version_of(&old, "strong.locks/l");
     old.stop();
     let data = old.data.to_str().expect("a plain path");
-    assert_success(&new.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]));
+    let rescue = || new.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]);
+    assert!(stderr(&rescue()).contains("drop count is 1 there and 0 here"));
+    assert_success(&new.cli(&["bucket", "set", "carts", "ttl=none"]));
+    assert_success(&new.cli(&["bucket", "drop", "carts", "--yes"]));
+    assert_success(&rescue());
     let status = |key| new.send(&Request::get(format!("/v1/kv/carts/{key}"))).status;
     assert_eq!(["old", "new"].map(status), [404, 200]);
     assert_eq!(Redis::connect(&new.resp).command("GET plain"), "v");
     assert!(version_of(&new, "strong.locks/l") > version);
+}
+
+#[test]
+fn emptied_set_deletes_nothing() {
+    let [(_old_dir, mut old), (_new_dir, new)] = [(); 2].map(|()| Node::standalone(&[]));
+    let (mut theirs, mut ours) = (Redis::connect(&old.resp), Redis::connect(&new.resp));
+    for key in ["emptied", "refilled"] {
+        ours.command(&format!("SADD {key} ours"));
+        let written_at = SystemTime::now();
+        wait_until("the stamps differ", || {
+            (written_at.elapsed().ok()?.as_millis() > 2).then_some(())
+        });
+        for line in ["SADD K a", "DEL K", "SADD K theirs"] {
+            theirs.command(&line.replace('K', key));
+        }
+    }
+    theirs.command("SREM emptied theirs");
+    old.stop();
+    let data = old.data.to_str().expect("a plain path");
+    assert_success(&new.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]));
+    assert_eq!(ours.command("SMEMBERS emptied"), "[ours]");
+    assert_eq!(ours.command("SMEMBERS refilled"), "[theirs]");
 }

@@ -38,6 +38,9 @@ pub struct RescueRequest {
     /// For a member, when its set or map expires on the removed node, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub head_expires_at: Option<u64>,
+    /// Whether this is the head of a set or map of which the removed node has no member.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_empty: bool,
 }
 
 /// How a removed node's history relates to the cluster's.
@@ -85,6 +88,7 @@ impl RescueRequest {
             fence: None,
             cluster_round: None,
             head_expires_at: None,
+            is_empty: false,
         }
     }
 }

@@ -32,6 +32,8 @@ pub struct RescuedRow {
     pub cluster_round: Option<CollectRound>,
     /// For a member, when its set or map expires on that node.
     pub head_expires_at: Option<WallTime>,
+    /// Whether this is the head of a set or map of which that node has no member.
+    pub is_empty: bool,
 }
 
 /// How a removed node's history relates to the cluster's.
@@ -81,9 +83,9 @@ pub enum RescueConflict {
     #[error("older members can't merge it beside an expired counter, set or map: upgrade them")]
     OldMembers,
     #[error(
-        "this cluster has dropped its bucket, perhaps after the write: rescue it into a new cluster"
+        "its bucket's drop count is {theirs} there and {ours} here: rescue it into a new cluster, after creating and dropping the bucket until the counts match"
     )]
-    ForeignDrop,
+    ForeignDrop { theirs: u64, ours: u64 },
     #[error(
         "the cluster has missed a drop of its bucket: export anything that you still need from it, and drop it"
     )]
@@ -132,13 +134,11 @@ impl Db<'_> {
         if !is_live && row.fence.is_none() {
             return Ok(RescueOutcome::Known);
         }
-        let is_foreign = row.source == RowSource::Foreign;
-        // Another cluster's drops mean nothing here.
-        let key = &if is_foreign { key.in_generation(Generation::FIRST) } else { key.clone() };
         let generation = view.lifecycles.generation(key.bucket());
         // Making a database strong counts as its last drop.
         let is_converted = view.lifecycles.replacement(key.bucket()).is_some()
             && generation.0.checked_sub(1) == Some(key.generation().0);
+        let is_foreign = row.source == RowSource::Foreign && key.generation() == Generation::FIRST;
         if let Some(database) = key.bucket().redis_database()
             && (is_converted || is_foreign && view.is_strong_database(database))
         {
@@ -146,7 +146,10 @@ impl Db<'_> {
         }
         if generation != key.generation() {
             return Ok(match row.source {
-                RowSource::Foreign => RescueOutcome::Conflict(RescueConflict::ForeignDrop),
+                RowSource::Foreign => RescueOutcome::Conflict(RescueConflict::ForeignDrop {
+                    theirs: key.generation().0,
+                    ours: generation.0,
+                }),
                 _ if generation > key.generation() => RescueOutcome::Known,
                 _ => RescueOutcome::Conflict(RescueConflict::MissedDrop),
             });

@@ -13,7 +13,7 @@ use stator_core::object::{ObjectKey, ObjectState, StrongState};
 use stator_core::protocol::store::{KeyRange, Keyspace, ScanItem, Store, StoreError};
 use stator_core::replica::{Rounds, StoreKey, decode_record};
 use stator_core::ring::Ring;
-use stator_core::types::Head;
+use stator_core::types::{Head, member_value};
 use stator_store::{DiskEngine, DiskSettings, Gap, OpenedStore, open_on_disk};
 
 use crate::error::StartError;
@@ -60,6 +60,8 @@ pub struct OfflineObject {
     pub head: Option<Head>,
     /// For a strong key, the highest fencing token that it has seen.
     pub fence: Option<u64>,
+    /// Whether this is the head of a set or map of which the node has no member.
+    pub is_empty: bool,
 }
 
 impl OfflineStore {
@@ -128,7 +130,8 @@ impl OfflineStore {
                     Some((object, _)) if self.lifecycles.is_dropped(&object.key) => {}
                     Some((object, owner)) => {
                         let head = is_member_pass.then(|| self.head(&object.key, owner)).flatten();
-                        objects.push(OfflineObject { head, ..object });
+                        let is_empty = !is_member_pass && self.is_empty_collection(&object)?;
+                        objects.push(OfflineObject { head, is_empty, ..object });
                     }
                     None => self.unreadable += u64::from(!is_member_pass),
                 }
@@ -138,6 +141,34 @@ impl OfflineStore {
             }
         }
         Ok(Vec::new())
+    }
+
+    /// Whether this is a head without a live member among the node's objects and hints.
+    fn is_empty_collection(&self, object: &OfflineObject) -> Result<bool, StoreError> {
+        let head = object.state.as_ref().map(Head::from_state).unwrap_or_default();
+        let Some(container) = head.value.and_then(|value| value.kind().container()) else {
+            return Ok(false);
+        };
+        let is_member = |row: OfflineObject| {
+            row.key.is_member_of(&object.key)
+                && row.key.member().is_some_and(|(kind, _)| kind == container)
+                && row.state.is_ok_and(|state| member_value(&state, head.floor).is_some())
+        };
+        let (first, last) = object.key.token().member_range();
+        for keyspace in [Keyspace::Objects, Keyspace::Hints] {
+            // Hints are sorted by token too.
+            let mut range = StoreKey::range(first, last);
+            loop {
+                let rows = self.store.scan(keyspace, &range, SCAN_BATCH_SIZE)?;
+                let Some(last) = rows.last() else { break };
+                range.from = [&last.key[..], &[0]].concat().into();
+                let mut rows = rows.into_iter().filter_map(|row| self.decode_row(keyspace, row));
+                if rows.any(|(row, _)| is_member(row)) {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
     }
 
     /// Looks up a member's head in the hints for `owner`, or in the node's own objects if `owner` is `None`.
@@ -182,7 +213,7 @@ impl OfflineStore {
             }
         };
         let round = self.rounds.get(self.ring.partition_of(key.token())).0;
-        Some((OfflineObject { key, state, round, head: None, fence }, owner))
+        Some((OfflineObject { key, state, round, head: None, fence, is_empty: false }, owner))
     }
 }
 

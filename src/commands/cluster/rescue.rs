@@ -191,6 +191,7 @@ impl Rescue {
         request.with_doubtful = self.with_doubtful;
         request.source = Some(self.source);
         request.fence = *fence;
+        request.is_empty = object.is_empty;
         request.head_expires_at =
             head.as_ref().and_then(|head| head.expires_at).map(WallTime::as_millis);
         if key.bucket().is_strong() && !self.with_doubtful {

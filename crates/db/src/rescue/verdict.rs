@@ -8,7 +8,7 @@ use stator_core::protocol::collect::CollectRound;
 use stator_core::replica::LINEAGE_SPAN;
 use stator_core::strong::Revision;
 use stator_core::time::WallTime;
-use stator_core::types::{Document, Head, Kind, member_value};
+use stator_core::types::{Document, Head, Kind, member_value, was_emptied};
 
 use super::RescueOutcome::{Conflict, Known, Superseded};
 use super::{RescueConflict, RescueOutcome, RescuedRow, RowSource};
@@ -92,8 +92,7 @@ pub(super) fn is_member_hidden(
         || matches!(theirs, Some(Document::Register(_))) && result == ours && result != theirs
 }
 
-/// Whether a rescued typed value would hide a value that it never saw. Types compete by rank and not by time, and the
-/// rescued collection may even be empty.
+/// Whether a rescued typed value would hide a value that it never saw. Types compete by rank and not by time.
 pub(super) fn hides_other_type(
     rescued: &ObjectState,
     current: &ObjectState,
@@ -115,6 +114,9 @@ pub(super) fn judge_head(
 ) -> Option<RescueOutcome> {
     let (rescued, head) = (&row.state, Head::from_state(merged));
     let is_last_write_wins = merged.rule() == ConflictRule::LastWriteWins;
+    if row.is_empty && is_live(current, now) && acts_as_delete(rescued, current, now) {
+        return Some(Known);
+    }
     let has_own_value = is_live(current, now) && has_unseen_write(current, rescued);
     if has_own_value && head.has_expired(now) && !Head::from_state(current).has_expired(now) {
         return Some(Conflict(RescueConflict::ExpiredValue));
@@ -138,6 +140,17 @@ pub(super) fn judge_head(
         }
     }
     (!keeps_type(rescued, merged, now) || !has_unseen_write(merged, current)).then(|| hidden(row))
+}
+
+/// Whether a head without members would remove anything. Otherwise it may be a renewal, whose hint has only the head.
+fn acts_as_delete(rescued: &ObjectState, current: &ObjectState, now: WallTime) -> bool {
+    let (theirs, ours) = (Head::from_state(rescued), Head::from_state(current));
+    let removes = |container| {
+        theirs.floor > ours.floor
+            || ours.container(now) != Some(container)
+            || was_emptied(rescued, container)
+    };
+    !theirs.has_plain_value(rescued, now) && theirs.container(now).is_some_and(removes)
 }
 
 /// Whether both versions may stem from one write. `EXPIRE`, `PERSIST` and `GETDEL` keep that write's time (rule 7), so

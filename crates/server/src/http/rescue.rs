@@ -90,6 +90,7 @@ fn parse(body: Bytes) -> Result<ParsedRequest, Box<dyn std::error::Error>> {
         fence: request.fence,
         cluster_round: request.cluster_round.map(CollectRound),
         head_expires_at: request.head_expires_at.map(WallTime::from_millis),
+        is_empty: request.is_empty,
     };
     let policy = if request.with_doubtful { DoubtfulPolicy::Merge } else { DoubtfulPolicy::Skip };
     Ok(ParsedRequest { key, row, policy, has_source: request.source.is_some() })

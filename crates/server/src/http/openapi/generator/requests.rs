@@ -154,6 +154,7 @@ fn rescue() -> Value {
         "fence": property("integer", "A strong key's highest fencing token."),
         "cluster_round": property("integer", "For a strong key, the highest collection round of its present owners."),
         "head_expires_at": property("integer", "For a member, when its set or map expires, in Unix milliseconds."),
+        "is_empty": property("boolean", "Whether this is the head of a set or map of which that node has no member."),
     });
     object(&["name", "state", "round"], properties)
 }
