@@ -46,6 +46,7 @@ pub struct RescueRequest {
 /// How a removed node's history relates to the cluster's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
 pub enum RescueSource {
     /// It was a member until its removal.
     Member,

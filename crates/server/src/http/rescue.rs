@@ -86,6 +86,7 @@ fn parse(body: Bytes) -> Result<ParsedRequest, Box<dyn std::error::Error>> {
             None | Some(RescueSource::Member) => RowSource::Member,
             Some(RescueSource::Diverged) => RowSource::Diverged,
             Some(RescueSource::Foreign) => RowSource::Foreign,
+            Some(_) => return Err("its source is unknown".into()),
         },
         fence: request.fence,
         cluster_round: request.cluster_round.map(CollectRound),
