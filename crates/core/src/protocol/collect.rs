@@ -45,9 +45,25 @@ pub struct CollectRound(pub u64);
 impl CollectRound {
     /// The highest round that a request may specify. Leaves headroom for later rounds.
     pub const MAX_REQUESTED: Self = Self(1 << 62);
+    /// Rounds are numbered in blocks of this size, which belong to the removal counts in turn.
+    const BLOCK_SIZE: u64 = 1 << 16;
+    /// Limits a jump to 4 s in microseconds, so that a round that follows the clock stays near it.
+    const BLOCKS_PER_CYCLE: u64 = 64;
 
-    pub const fn next(self) -> Self {
-        Self(self.0 + 1)
+    /// The next round of a ring from which this many members have been removed.
+    ///
+    /// A leader may begin round 8 alone and then be removed. If its successor also used 8, a rescue of the old leader
+    /// would overlook that collection. So each removal moves the rounds to another block (rule 33).
+    pub const fn next(self, removals: usize) -> Self {
+        let next = Self(self.0 + 1);
+        let skipped = (removals as u64).wrapping_sub(next.block()) % Self::BLOCKS_PER_CYCLE;
+        // A block's first number may start a lineage, which means that nothing has been collected.
+        let lowest = (next.block() + skipped) * Self::BLOCK_SIZE + 1;
+        if next.0 < lowest { Self(lowest) } else { next }
+    }
+
+    pub(crate) const fn block(self) -> u64 {
+        self.0 / Self::BLOCK_SIZE
     }
 }
 

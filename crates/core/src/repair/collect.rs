@@ -86,7 +86,7 @@ impl Collection {
         let ring = cx.view.ring.clone()?;
         let (owners, holders) = required_peers(partition, &ring, cx.view.me);
         let now = cx.now.instant;
-        let round = cx.replica.rounds.get(partition).max(last).next();
+        let round = cx.replica.rounds.get(partition).max(last).next(ring.removed.len());
         let safe_time = cx.view.safe_time(partition, cx.now);
         let agreement =
             cx.replica.agree(safe_time, partition, round, &candidates, cx.store, cx.out)?;

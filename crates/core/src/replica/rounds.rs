@@ -300,7 +300,7 @@ impl Rounds {
 /// Whether a partition that is at round `current` may have had a collection since round `earlier`. A loss only
 /// adds multiples of `MAX_BALLOT_LEAD`: to the earlier round, or to the first of a new lineage if no owner survived.
 pub fn may_have_collected(earlier: CollectRound, current: CollectRound) -> bool {
-    let is_behind = current < earlier && current.0 / LINEAGE_SPAN == earlier.0 / LINEAGE_SPAN;
+    let is_behind = current < earlier && current.block() == earlier.block();
     let is_unchanged = current.0 % MAX_BALLOT_LEAD == earlier.0 % MAX_BALLOT_LEAD;
     !(is_behind || is_unchanged || is_first_of_lineage(current))
 }
@@ -352,6 +352,22 @@ mod tests {
             let after = replica.rounds.get(partition);
             assert!(after >= to && may_have_collected(removed_at, after), "{to:?}");
         }
+    }
+
+    /// The removed leader's last round may be far ahead, since it exceeds the versions of its strong candidates.
+    #[test]
+    fn collection_after_removal_is_noticed_whatever_the_leader_began() {
+        for shared in [0, 7, 65_535, 65_536, 3_000_000, LINEAGE_SPAN - 1, MAX_BALLOT_LEAD + 7] {
+            for (before, after) in [(0, 1), (0, 3), (1, 2), (63, 64)] {
+                let current = CollectRound(shared).next(after);
+                assert!((shared + 1..=shared + (1 << 22)).contains(&current.0));
+                for lead in [0, 1, 65_536, 2_000_000] {
+                    let begun = CollectRound(shared + lead).next(before);
+                    assert!(may_have_collected(begun, current), "{begun:?}, {current:?}");
+                }
+            }
+        }
+        assert!(!may_have_collected(CollectRound(7).next(0), CollectRound(7)));
     }
 
     #[test]

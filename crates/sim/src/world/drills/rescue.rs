@@ -13,6 +13,7 @@ use stator_db::{Db, DoubtfulPolicy, Expiry, RescueOutcome, RescuedRow};
 use super::failing_node::{FailingNode, Hook};
 use super::{Drill, key, run_drill};
 use crate::inspect::durable_object;
+use crate::world::World;
 
 fn with_one_replica(db: Db<'_>) -> Db<'_> {
     let one = Some(Level::One);
@@ -45,6 +46,18 @@ fn rescue(drill: &mut Drill, node: usize, key: &ObjectKey, row: &RescuedRow) -> 
     result.expect("the rescue succeeds")
 }
 
+fn delete(drill: &mut Drill, node: usize, key: &ObjectKey) {
+    let key = key.clone();
+    drill.call(node, async |db| db.delete(key, None).await).expect("the delete succeeds");
+}
+
+/// Deletes a key, and waits until its tombstone is collected.
+fn collect(drill: &mut Drill, node: usize, key: &ObjectKey) {
+    delete(drill, node, key);
+    drill.wait_until(|world| durable_object(&world.nodes[node].disk, key).is_none());
+    drill.wait(1);
+}
+
 /// Tries every sequence of four steps: a rescue of one of three generations of a value, or a client's delete.
 #[test]
 fn rescues_and_deletes_match_model_in_any_order() {
@@ -67,9 +80,7 @@ fn rescues_and_deletes_match_model_in_any_order() {
                             (newest, expected) = (Some(choice), VALUES[choice]);
                         }
                     } else if !expected.is_empty() {
-                        let key = key.clone();
-                        let delete = async |db: Db<'_>| db.delete(key, None).await;
-                        drill.call(step % 2, delete).expect("the delete succeeds");
+                        delete(drill, step % 2, &key);
                         (expected, is_overwritten) = ("", *bucket == "redis.0");
                     }
                     assert_eq!(drill.get(0, &key).as_deref(), Ok(expected), "{key}, step {step}");
@@ -147,11 +158,6 @@ fn strong_key_deleted_between_read_and_write_stays_deleted() {
 /// Each new owner makes one collection round, as its predecessor did.
 #[test]
 fn rounds_of_new_owner_are_not_taken_for_removed_ones() {
-    fn collect(drill: &mut Drill, node: usize, key: &ObjectKey) {
-        let target = key.clone();
-        drill.call(node, async |db| db.delete(target, None).await).expect("the delete succeeds");
-        drill.wait_until(|world| durable_object(&world.nodes[node].disk, key).is_none());
-    }
     run_drill(7, 1, |drill| {
         let cart = key("default", "cart");
         drill.commit(0, None, StagedChange::Replicas(1));
@@ -173,6 +179,39 @@ fn rounds_of_new_owner_are_not_taken_for_removed_ones() {
             assert_eq!(rescue(drill, owner, &cart, &row), Merged);
             collect(drill, owner, &cart);
             assert_eq!(rescue(drill, owner, &cart, &row), Doubtful);
+        }
+    });
+}
+
+/// The power fails as a leader starts a round, so its successor doesn't know that the number is taken.
+#[test]
+fn round_that_removed_leader_began_alone_hides_no_collection() {
+    run_drill(5, 1, |drill| {
+        let [cart, other] = ["cart", "other"].map(|name| key("default", name));
+        let round_on = |world: &World, node: usize| {
+            CollectRound(world.nodes[node].shards[0].version_floor(&cart).expect("it votes"))
+        };
+        for _ in 0..2 {
+            let nodes = drill.nodes_for(&cart);
+            let (leader, survivor) = (nodes[0], nodes[1]);
+            drill.set(leader, &cart, "apple", Expiry::Never);
+            drill.set(leader, &other, "pear", Expiry::Never);
+            delete(drill, leader, &other);
+            drill.wait_until(|world| round_on(world, leader) > round_on(world, survivor));
+            drill.kill(&nodes[1..]);
+            drill.wait(1);
+            let round = round_on(&drill.world, leader);
+            let row = RescuedRow { round, ..stored_row(drill, leader, &cart) };
+            drill.kill(&[leader]);
+            drill.start(&nodes[1..]);
+            drill.wait(30);
+            assert!(round > round_on(&drill.world, survivor));
+            delete(drill, survivor, &cart);
+            drill.wait(70);
+            drill.commit(survivor, Some(leader), StagedChange::RemoveDead);
+            drill.wait_until(|world| durable_object(&world.nodes[survivor].disk, &cart).is_none());
+            drill.wait(1);
+            assert_eq!(rescue(drill, survivor, &cart, &row), Doubtful);
         }
     });
 }
