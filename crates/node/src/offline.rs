@@ -70,10 +70,11 @@ impl OfflineStore {
         let data_dir = DataDir::lock_existing(path)?;
         let identity = Identity::peek(&data_dir.identity())?;
         let ring = identity.cluster.as_ref().and_then(|(_, facts)| facts.ring.clone());
-        let Some(ring) = ring.filter(|_| data_dir.has_store()) else {
+        let Some(ring) = ring else {
             let message = format!("the node of {} has never stored anything", path.display());
             return Err(StartError::Config(message));
         };
+        data_dir.check_store_exists()?;
         // Request the old engine, so that opening an old store doesn't migrate it.
         let settings = DiskSettings { engine: DiskEngine::Fjall, ..DiskSettings::default() };
         let OpenedStore { store, gap, .. } = open_on_disk(&data_dir.store(), &settings)?;

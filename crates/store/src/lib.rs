@@ -40,6 +40,6 @@ pub use log_store::LogStore;
 pub use lsm::{FjallSettings, FjallStore, TornTail};
 pub use memory::{MemoryDisk, MemorySnapshot, MemoryStore};
 pub use on_disk::{
-    DiskEngine, DiskSettings, OpenedStore, clear_suspect, open_on_disk, release_spare,
+    DiskEngine, DiskSettings, OpenedStore, clear_suspect, exists_in, open_on_disk, release_spare,
 };
 pub use salvage::{copy_range, copy_readable, find_damage, is_readable};

@@ -54,6 +54,11 @@ pub struct OpenedStore {
     pub missing_bytes: Option<u64>,
 }
 
+/// Whether `dir` contains a store of either engine.
+pub fn exists_in(dir: &Path) -> bool {
+    LogStore::exists_in(dir) || FjallStore::exists_in(dir)
+}
+
 /// Opens the store in `dir`, which is created if missing.
 pub fn open_on_disk(dir: &Path, settings: &DiskSettings) -> Result<OpenedStore, OpenError> {
     let io_error = |error| OpenError::from_io(dir, error);

@@ -33,9 +33,7 @@ pub fn accept_loss(path: &Path) -> Result<AcceptedLoss, StartError> {
         )));
     };
     data_dir.resume_salvage()?;
-    if !data_dir.has_store() {
-        return Err(StartError::Config(format!("{} has no store", path.display())));
-    }
+    data_dir.check_store_exists()?;
     let settings =
         DiskSettings { engine: DiskEngine::detect(&data_dir.store()), ..DiskSettings::default() };
     let opened = open_on_disk(&data_dir.store(), &settings)?;
