@@ -106,6 +106,19 @@ fn rescue_from_another_cluster_changes_no_counter_or_strong_key() {
 }
 
 #[test]
+fn empty_mount_point_is_not_taken_for_empty_store() {
+    let [(_old_dir, mut old), (_new_dir, new)] = [(); 2].map(|()| Node::standalone(&[]));
+    old.stop();
+    let store = old.data.join("store");
+    std::fs::remove_dir_all(&store).expect("it exists");
+    std::fs::create_dir(&store).expect("it is writable");
+    let data = old.data.to_str().expect("a plain path");
+    let output = new.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]);
+    assert!(!output.status.success() && stderr(&output).contains("has no store"), "{output:?}");
+    assert_eq!(store.read_dir().expect("it exists").count(), 0);
+}
+
+#[test]
 fn rescue_keeps_fences_and_follows_converted_databases() {
     let [(_old_dir, mut old), (_new_dir, new)] = [(); 2].map(|()| Node::standalone(&[]));
     let put = |node: &Node, key: &str, fence| {
@@ -156,6 +169,8 @@ fn foreign_value_overwrites_no_later_write_in_last_write_wins_bucket() {
     for key in ["missing", "overwritten"] {
         assert_success(&old.cli(&["put", "sessions", key, "old"]));
     }
+    // Only this key needs the member that is down.
+    assert_success(&old.cli(&["put", "strong.locks", "lock", "old"]));
     old.stop();
     let mut cluster = Cluster::with_founder_flags(3, &["--partitions", "8"]);
     assert_success(&cluster.nodes[0].cli(&["bucket", "set", "sessions", "conflicts=lww"]));
@@ -168,6 +183,7 @@ fn foreign_value_overwrites_no_later_write_in_last_write_wins_bucket() {
     for (key, value) in [("missing", "old"), ("overwritten", "new")] {
         assert_eq!(assert_success(&node.cli(&["get", "sessions", key])).trim(), value);
     }
+    assert!(errors.contains("failed: strong.locks/lock: n3 can't be prepared"), "{errors}");
     assert!(errors.contains("overwritten: the cluster has another value"), "{errors}");
 }
 

@@ -73,6 +73,10 @@ pub enum RescueConflict {
     #[error("the node and the cluster have both changed its expiry: set the right one")]
     OtherExpiry,
     #[error(
+        "the node emptied and refilled it, which ended its expiry: remove the old members and the expiry here"
+    )]
+    Refilled,
+    #[error(
         "its expired counter, set or map would expire the cluster's value too: check it by hand"
     )]
     ExpiredValue,
@@ -193,9 +197,9 @@ impl Db<'_> {
         let mut head_stamps = None;
         if key.is_member() {
             let head = self.read_head(key, &merged).await?;
-            if verdict::is_member_hidden(key, row, &current, &merged, &head, now) {
+            if let Some(outcome) = verdict::judge_member(key, row, &current, &merged, &head, now) {
                 // Its head may have been skipped too.
-                return Ok(if is_skipped { RescueOutcome::Doubtful } else { verdict::hidden(row) });
+                return Ok(if is_skipped { RescueOutcome::Doubtful } else { outcome });
             }
             head_stamps = Some((head.floor, Stamp::default()));
         } else if let Some(outcome) = verdict::judge_head(row, &current, &merged, now) {

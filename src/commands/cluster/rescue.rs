@@ -100,6 +100,7 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
         bytes_in_flight: Semaphore::new(MAX_BYTES_IN_FLIGHT),
     };
     let (mut totals, mut max_version) = (Totals::default(), None);
+    let mut raise_result = Ok(());
     loop {
         let read_error =
             |error| Failure::new(format!("can't read the rest of the node's store: {error}"));
@@ -109,12 +110,17 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
         }
         let highest = batch.iter().filter_map(highest_token).max();
         // Restored keys must get versions above their old ones.
-        if with_doubtful && highest > max_version {
-            rescue.raise_versions(highest).await?;
+        if with_doubtful && highest > max_version && raise_result.is_ok() {
+            raise_result = rescue.raise_versions(highest).await;
         }
         max_version = max_version.max(highest);
         let mut results = stream::iter(batch)
-            .map(async |object| (rescue.send(&object).await, object.key))
+            .map(async |object| match &raise_result {
+                Err(failure) if object.key.bucket().is_strong() => {
+                    (Err(failure.cause().to_owned()), object.key)
+                }
+                _ => (rescue.send(&object).await, object.key),
+            })
             .buffer_unordered(CONCURRENCY);
         while let Some((result, key)) = results.next().await {
             totals.record(&key, &result);
@@ -123,9 +129,11 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
     totals.unreadable = node_data.unreadable;
     // Any earlier, this would have made all other rows doubtful.
     if !with_doubtful {
-        rescue.raise_versions(max_version).await?;
+        raise_result = rescue.raise_versions(max_version).await;
     }
-    report(&totals, connection.json)
+    let result = report(&totals, connection.json);
+    let advice = "start all members, and run the command again";
+    raise_result.map_err(|failure| failure.with_advice(advice)).and(result)
 }
 
 /// Returns `seed`, or another member if `seed` runs an earlier release.

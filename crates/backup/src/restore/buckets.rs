@@ -270,7 +270,7 @@ pub async fn raise_versions(client: &Client, max_version: u64) -> Result<Option<
     let survey = query_status(client, Detail::Sums).await?;
     let (wanted, limit) =
         (max_version.saturating_add(VERSION_MARGIN), CollectRound::MAX_REQUESTED.0);
-    let warning = (wanted > limit).then(|| format!("the backup has versions or fences up to {max_version}, but new versions begin at {limit}: reset the fencing tokens that other systems remember"));
+    let warning = (wanted > limit).then(|| format!("the restored keys have versions or fences up to {max_version}, but new versions begin at {limit}: reset the fencing tokens that other systems remember"));
     for node in
         survey.nodes.iter().filter(|node| !node.member.is_joining() && !node.member.is_removed())
     {

@@ -50,6 +50,23 @@ fn keeps_type(part: &ObjectState, merged: &ObjectState, now: WallTime) -> bool {
     is_base || Head::from_state(merged).has_plain_value(merged, now)
 }
 
+/// Whether `test` holds for a value and its merged counterpart, or for any field if both are maps.
+fn any_field(part: &Document, merged: &Document, test: fn(&Document, &Document) -> bool) -> bool {
+    let (Document::Map(fields), Document::Map(merged)) = (part, merged) else {
+        return test(part, merged);
+    };
+    fields.iter().any(|(name, field)| merged.get(name).is_some_and(|result| test(field, result)))
+}
+
+/// A counter is exempt: it ranks lowest, so it only wins by starting from a register or by being set later.
+fn loses_type(part: &Document, merged: &Document) -> bool {
+    part.kind() != merged.kind() && merged.kind() != Kind::Counter
+}
+
+fn loses_value(part: &Document, merged: &Document) -> bool {
+    loses_type(part, merged) || part.kind() == Kind::Register && part != merged
+}
+
 /// Whether `state` contains a write that `other` hasn't seen, ignoring delete markers.
 pub(super) fn has_unseen_write(state: &ObjectState, other: &ObjectState) -> bool {
     let entries = state.entries().iter().filter(|entry| !entry.cell.is_marker());
@@ -69,7 +86,7 @@ pub(super) fn with_rule(state: &ObjectState, rule: ConflictRule) -> Option<Objec
 }
 
 /// The outcome for a value that readers wouldn't see after the merge.
-pub(super) const fn hidden(row: &RescuedRow) -> RescueOutcome {
+const fn hidden(row: &RescuedRow) -> RescueOutcome {
     match row.source {
         // A restore writes old values with new times.
         RowSource::Foreign => Conflict(RescueConflict::OtherValue),
@@ -77,19 +94,25 @@ pub(super) const fn hidden(row: &RescuedRow) -> RescueOutcome {
     }
 }
 
-/// Whether a member loses to a delete of its collection, or to a later value of its field.
-pub(super) fn is_member_hidden(
+/// Returns the outcome for a member that must not be merged: it loses to a delete of its collection or to the cluster's
+/// value, or would hide a value of another type.
+pub(super) fn judge_member(
     key: &ObjectKey,
     row: &RescuedRow,
     current: &ObjectState,
     merged: &ObjectState,
     head: &Head,
     now: WallTime,
-) -> bool {
-    let [theirs, ours, result] =
-        [&row.state, current, merged].map(|state| member_value(state, head.floor));
-    !is_visible(key, merged, Some(head), now)
-        || matches!(theirs, Some(Document::Register(_))) && result == ours && result != theirs
+) -> Option<RescueOutcome> {
+    if !is_visible(key, merged, Some(head), now) {
+        return Some(hidden(row));
+    }
+    let value = |state| member_value(state, head.floor);
+    let (theirs, ours, result) = (value(&row.state)?, value(current)?, value(merged)?);
+    if has_unseen_write(current, &row.state) && any_field(&ours, &result, loses_type) {
+        return Some(Conflict(RescueConflict::OtherType));
+    }
+    (result == ours && any_field(&theirs, &result, loses_value)).then(|| hidden(row))
 }
 
 /// Whether a rescued typed value would hide a value that it never saw. Types compete by rank and not by time.
@@ -114,8 +137,11 @@ pub(super) fn judge_head(
 ) -> Option<RescueOutcome> {
     let (rescued, head) = (&row.state, Head::from_state(merged));
     let is_last_write_wins = merged.rule() == ConflictRule::LastWriteWins;
-    if row.is_empty && is_live(current, now) && acts_as_delete(rescued, current, now) {
+    if row.is_empty && acts_as_delete(rescued, current, now) {
         return Some(Known);
+    }
+    if keeps_removed_members(current, merged, now) {
+        return Some(Conflict(RescueConflict::Refilled));
     }
     let has_own_value = is_live(current, now) && has_unseen_write(current, rescued);
     if has_own_value && head.has_expired(now) && !Head::from_state(current).has_expired(now) {
@@ -139,18 +165,49 @@ pub(super) fn judge_head(
             });
         }
     }
-    (!keeps_type(rescued, merged, now) || !has_unseen_write(merged, current)).then(|| hidden(row))
+    let is_hidden = !keeps_type(rescued, merged, now)
+        || !has_unseen_write(merged, current)
+        || loses_to_typed_value(rescued, current, merged, now);
+    is_hidden.then(|| hidden(row))
+}
+
+/// Whether a register or a plain number leaves the cluster's register or counter as it is.
+fn loses_to_typed_value(
+    rescued: &ObjectState,
+    current: &ObjectState,
+    merged: &ObjectState,
+    now: WallTime,
+) -> bool {
+    let [theirs, ours, result] = [rescued, current, merged].map(Head::from_state);
+    let Some(value) = result.live(now) else { return false };
+    let adds_sibling = theirs.has_plain_value(rescued, now) && result.has_plain_value(merged, now);
+    !adds_sibling
+        && (&result.value, result.expires_at) == (&ours.value, ours.expires_at)
+        && theirs.live(now).is_none_or(|theirs| loses_value(theirs, value))
 }
 
 /// Whether a head without members would remove anything. Otherwise it may be a renewal, whose hint has only the head.
 fn acts_as_delete(rescued: &ObjectState, current: &ObjectState, now: WallTime) -> bool {
     let (theirs, ours) = (Head::from_state(rescued), Head::from_state(current));
+    let sets_expiry = rescued.entries().iter().any(|entry| matches!(entry.cell, Cell::Expiry(_)));
     let removes = |container| {
-        theirs.floor > ours.floor
-            || ours.container(now) != Some(container)
-            || was_emptied(rescued, container)
+        let hides_value = if is_live(current, now) {
+            theirs.floor > ours.floor || ours.container(now) != Some(container)
+        } else {
+            // Another node's value may be rescued next.
+            !sets_expiry
+        };
+        hides_value || was_emptied(rescued, container)
     };
     !theirs.has_plain_value(rescued, now) && theirs.container(now).is_some_and(removes)
+}
+
+/// Whether removed members would stay for good. The last removal clears the expiry, but a rescue applies no removals.
+fn keeps_removed_members(current: &ObjectState, merged: &ObjectState, now: WallTime) -> bool {
+    let (ours, result) = (Head::from_state(current), Head::from_state(merged));
+    ours.expires_at.is_some()
+        && (&result.value, result.floor) == (&ours.value, ours.floor)
+        && result.container(now).is_some_and(|container| was_emptied(merged, container))
 }
 
 /// Whether both versions may stem from one write. `EXPIRE`, `PERSIST` and `GETDEL` keep that write's time (rule 7), so

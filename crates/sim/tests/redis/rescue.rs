@@ -1,14 +1,15 @@
 //! A removed node's rows merge into the cluster exactly once, without resurrecting deleted data.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use stator_core::object::{Amount, Cell, Container, CounterStep, ObjectKey, Writer};
+use stator_core::object::{Amount, Cell, ConflictRule, Container, CounterStep, ObjectKey, Writer};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::effect::Input;
 use stator_core::protocol::query::{Query, QueryId};
 use stator_core::protocol::request::{NewValue, Precedence};
-use stator_core::types::{Change, Document, Edit, Update};
+use stator_core::types::{Change, Document, Edit, Head, Update};
 use stator_db::RescueOutcome::{Conflict, Known, Merged, Superseded};
 use stator_db::{Db, DoubtfulPolicy, Expiry, RescueConflict, RescueOutcome, RescuedRow, RowSource};
 use stator_redis::Reply;
@@ -137,6 +138,51 @@ fn typed_value_hides_no_other_type() {
     }
 }
 
+/// Applies an update on each side, the cluster's last.
+fn concurrent_updates(theirs: &Update, ours: &Update) -> Pair {
+    let pair = Pair::new();
+    run_now(db(&pair.removed).update(&head(), theirs, Expiry::Never));
+    pair.cluster.state().millis += 100;
+    run_now(db(&pair.cluster).update(&head(), ours, Expiry::Never));
+    pair
+}
+
+fn register(text: &'static str) -> Update {
+    Update::Set(Document::Register(text.into()))
+}
+
+#[test]
+fn field_neither_hides_other_type_nor_loses_unreported() {
+    let in_field = |update| Update::Fields([("f".into(), Some(update))].into());
+    let add = |number: i64| Update::add(number.into());
+    let other_type = Conflict(RescueConflict::OtherType);
+    let cases = [
+        (register("text"), add(100), other_type),
+        (Update::Max(1), register("text"), other_type),
+        (add(10), register("text"), Superseded),
+        (register("older"), register("later"), Superseded),
+        (register("5"), add(100), Merged),
+        (add(10), add(100), Merged),
+    ];
+    for (mut theirs, mut ours, expected) in cases {
+        for _depth in 1..=2 {
+            (theirs, ours) = (in_field(theirs), in_field(ours));
+            let outcomes =
+                concurrent_updates(&theirs, &ours).rescue_members(Container::Map, &["f"]);
+            assert_eq!(outcomes, [expected], "{theirs:?} over {ours:?}");
+        }
+    }
+}
+
+#[test]
+fn register_or_number_behind_later_typed_value_is_reported() {
+    let pair = concurrent_updates(&register("older"), &register("later"));
+    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), Superseded);
+    let pair = concurrent_updates(&register("older"), &Update::Set(Document::Counter(500.into())));
+    send(&pair.removed, &["SET k 30"]);
+    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), Superseded);
+}
+
 #[test]
 fn increments_are_not_added_to_total_that_was_set_later() {
     let pair = Pair::new();
@@ -228,6 +274,73 @@ fn rescued_hash_keeps_expiry_and_newer_fields() {
     let fields = ["new", "old", "5"].map(Reply::text).into();
     assert_eq!(pair.cluster.command(0, "HMGET k a b n"), Reply::Array(fields));
     assert_eq!(pair.cluster.command(0, "TTL k"), Reply::Integer(1000));
+}
+
+#[test]
+fn only_clusters_clock_expires_rescued_members() {
+    for (elapsed, expected) in [(0, Merged), (60_000, Known)] {
+        let (pair, key) = (Pair::new(), member(Container::Set, "a"));
+        send(&pair.removed, &["SADD k a", "EXPIRE k 10"]);
+        let old_head = Head::from_state(&pair.row(&head()).state);
+        let row = RescuedRow { head_expires_at: old_head.expires_at, ..pair.row(&key) };
+        assert!(stator_db::has_value(&key, &row.state, Some(&old_head)));
+        pair.cluster.state().millis += elapsed;
+        send(&pair.cluster, &["SADD k b"]);
+        assert_eq!(run_now(db(&pair.cluster).rescue(&key, &row, DoubtfulPolicy::Skip)), expected);
+    }
+}
+
+#[test]
+fn rescue_brings_no_last_write_wins_into_bucket_with_siblings() {
+    let cases = [
+        (&["SET k 5"][..], Merged),
+        (&["SET k 5", "DEL k", "SADD k a"], Conflict(RescueConflict::OtherRule)),
+    ];
+    for (lines, expected) in cases {
+        let pair = Pair { source: RowSource::Foreign, ..Pair::new() };
+        send(&pair.removed, lines);
+        let key = ObjectKey::from_names("default", "k").expect("a name");
+        let (db, row) = (db(&pair.cluster), pair.row(&head()));
+        assert_eq!(run_now(db.rescue(&key, &row, DoubtfulPolicy::Merge)), expected);
+        assert_ne!(run_now(db.get_row(key)).state.rule(), ConflictRule::LastWriteWins);
+    }
+}
+
+#[test]
+fn last_removal_lifts_no_expiry_from_clusters_members() {
+    let cases = [
+        (&["SREM k old"][..], true, Known, 0),
+        (&["SREM k old", "SADD k new"], false, Conflict(RescueConflict::Refilled), 0),
+        (&["DEL k", "SADD k new"], false, Merged, 0),
+        // A hint has only the head.
+        (&["PERSIST k"], true, Merged, 1),
+    ];
+    for (lines, is_empty, expected, count) in cases {
+        for elapsed in [0, 20_000] {
+            let mut pair = Pair::new();
+            Arc::make_mut(&mut pair.removed.view).all_upgraded = true;
+            send(&pair.removed, &["SADD k old", "EXPIRE k 10"]);
+            pair.rescue_members(Container::Set, &["old"]);
+            send(&pair.removed, lines);
+            pair.cluster.state().millis += elapsed;
+            let row = RescuedRow { is_empty, ..pair.row(&head()) };
+            let outcome = run_now(db(&pair.cluster).rescue(&head(), &row, DoubtfulPolicy::Skip));
+            assert_eq!(outcome, expected, "{lines:?}");
+            pair.cluster.state().millis += 20_000;
+            assert_eq!(pair.cluster.command(0, "SISMEMBER k old"), Reply::Integer(count));
+        }
+    }
+}
+
+#[test]
+fn emptied_map_hides_no_value_that_is_rescued_next() {
+    let mut pair = Pair::new();
+    send(&pair.removed, &["HSET k a b", "HDEL k a"]);
+    let row = RescuedRow { is_empty: true, ..pair.row(&head()) };
+    assert_eq!(run_now(db(&pair.cluster).rescue(&head(), &row, DoubtfulPolicy::Skip)), Known);
+    pair.removed = SingleNode::seeded(3);
+    send(&pair.removed, &["INCR k"]);
+    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), Merged);
 }
 
 #[test]

@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use stator_core::object::ObjectKey;
+use stator_core::object::{Container, ObjectKey};
 use stator_core::protocol::collect::CollectRound;
+use stator_core::protocol::request::{GetResponse, Response};
 use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::ring::StagedChange;
 use stator_db::RescueOutcome::{Doubtful, Known, Merged, Superseded};
 use stator_db::{Db, DoubtfulPolicy, Expiry, RescueOutcome, RescuedRow};
 
 use super::failing_node::{FailingNode, Hook};
-use super::{Drill, key, run_drill};
+use super::{Drill, add, in_field, key, run_drill};
 use crate::inspect::durable_object;
 use crate::world::World;
 
@@ -152,6 +153,29 @@ fn strong_key_deleted_between_read_and_write_stays_deleted() {
         });
         assert!(matches!(outcome, Ok(Known | Superseded)), "{outcome:?}");
         assert_eq!(drill.get(2, &lock).as_deref(), Ok(""));
+    });
+}
+
+#[test]
+fn member_is_restored_although_weak_read_misses_its_head() {
+    // The first operation reads the member, and the second its head.
+    let miss_head: Hook = |_, _, number| {
+        async move { (number == 1).then(|| Ok(Response::Get(GetResponse::unwritten().into()))) }
+            .boxed()
+    };
+    run_drill(3, 1, |drill| {
+        let [source, map] = ["source", "map"].map(|name| key("default", name));
+        let field = |key: &ObjectKey| key.member_key(Container::Map, b"field");
+        drill.update(0, &source, in_field(add(1)), Expiry::Never);
+        drill.wait(1);
+        let [head, member] = [&source, &field(&source)].map(|key| stored_row(drill, 0, key));
+        assert_eq!(rescue(drill, 1, &map, &head), Merged);
+        let outcome = drill.call_node(1, async move |node| {
+            let node = FailingNode::new(node, usize::MAX, Some(miss_head));
+            let db = Db::new(&node, Duration::from_secs(2), usize::MAX);
+            db.rescue(&field(&map), &member, DoubtfulPolicy::Skip).await
+        });
+        assert_eq!(outcome, Ok(Merged));
     });
 }
 
