@@ -29,6 +29,9 @@ pub struct RescueRequest {
     /// The removed node's relation to the cluster. Nodes before 0.3.0 refuse this field and the following ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<RescueSource>,
+    /// How many other members the removed node's ring had removed. Without it, more rows are doubtful.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub removals: Option<usize>,
     /// A strong key's highest fencing token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fence: Option<u64>,
@@ -86,6 +89,7 @@ impl RescueRequest {
             round: row.round,
             with_doubtful: false,
             source: None,
+            removals: None,
             fence: None,
             cluster_round: None,
             head_expires_at: None,

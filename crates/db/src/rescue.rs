@@ -25,6 +25,8 @@ pub struct RescuedRow {
     pub state: ObjectState,
     /// The collection round of the row's partition on that node.
     pub round: CollectRound,
+    /// How many other members that node's ring had removed.
+    pub removals: usize,
     pub source: RowSource,
     /// A strong key's highest fencing token.
     pub fence: Option<u64>,
@@ -112,10 +114,18 @@ pub fn has_value(key: &ObjectKey, state: &ObjectState, head: Option<&Head>) -> b
 }
 
 impl RescuedRow {
+    /// The row's round, or zero if a cluster with this many removals may have used the number again. For example, the drop
+    /// of a strong bucket can raise one node's round into the block of the next removal.
+    fn comparable_round(&self, removals: usize) -> CollectRound {
+        // A cancellation reinstates members, so the count may not have risen.
+        let first = self.removals.min(removals.saturating_sub(1)) + 1;
+        let is_reused = (first..=removals).any(|count| self.round.is_in_block_of(count));
+        if self.source == RowSource::Member && !is_reused { self.round } else { CollectRound(0) }
+    }
+
     /// Whether a cluster at this round may have collected the row's tombstone.
     fn may_be_collected(&self, cluster: CollectRound) -> bool {
-        let is_comparable = self.source == RowSource::Member;
-        may_have_collected(if is_comparable { self.round } else { CollectRound(0) }, cluster)
+        may_have_collected(self.round, cluster)
     }
 
     fn newest_value(&self, now: WallTime) -> Option<&Value> {
@@ -138,6 +148,8 @@ impl Db<'_> {
         if !is_live && row.fence.is_none() {
             return Ok(RescueOutcome::Known);
         }
+        let round = row.comparable_round(view.ring.as_ref().map_or(0, |ring| ring.removed.len()));
+        let row = &RescuedRow { round, ..row.clone() };
         let generation = view.lifecycles.generation(key.bucket());
         // Making a database strong counts as its last drop.
         let is_converted = view.lifecycles.replacement(key.bucket()).is_some()

@@ -116,6 +116,11 @@ impl OfflineStore {
         self.ring.removed.iter().any(|node| node.to_string() == id)
     }
 
+    /// How many other members the node's own ring has removed.
+    pub fn removals(&self) -> usize {
+        self.ring.removed.iter().filter(|&&node| node != self.node).count()
+    }
+
     /// Returns the next objects, or an empty batch at the end. Members come in later batches than their
     /// heads. Rows without a readable key are only counted, and those of dropped buckets are skipped.
     pub fn next_batch(&mut self) -> Result<Vec<OfflineObject>, StoreError> {

@@ -52,6 +52,7 @@ struct Rescue {
     client: Client,
     owners: Owners,
     source: RescueSource,
+    removals: usize,
     with_doubtful: bool,
     /// How often each bucket was dropped.
     drops: Mutex<HashMap<BucketName, u64>>,
@@ -95,6 +96,7 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
         owners: Owners::discover(&client).await?,
         client,
         source,
+        removals: node_data.removals(),
         with_doubtful,
         drops: Mutex::default(),
         bytes_in_flight: Semaphore::new(MAX_BYTES_IN_FLIGHT),
@@ -198,6 +200,7 @@ impl Rescue {
         let mut request = RescueRequest::new(key, &row);
         request.with_doubtful = self.with_doubtful;
         request.source = Some(self.source);
+        request.removals = Some(self.removals);
         request.fence = *fence;
         request.is_empty = object.is_empty;
         request.head_expires_at =

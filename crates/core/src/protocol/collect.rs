@@ -56,10 +56,18 @@ impl CollectRound {
     /// would overlook that collection. So each removal moves the rounds to another block (rule 33).
     pub const fn next(self, removals: usize) -> Self {
         let next = Self(self.0 + 1);
-        let skipped = (removals as u64).wrapping_sub(next.block()) % Self::BLOCKS_PER_CYCLE;
         // A block's first number may start a lineage, which means that nothing has been collected.
-        let lowest = (next.block() + skipped) * Self::BLOCK_SIZE + 1;
+        let lowest = (next.block() + next.blocks_until(removals)) * Self::BLOCK_SIZE + 1;
         if next.0 < lowest { Self(lowest) } else { next }
+    }
+
+    /// Whether [`Self::next`] takes numbers from this round's block after this many removals.
+    pub const fn is_in_block_of(self, removals: usize) -> bool {
+        self.blocks_until(removals) == 0
+    }
+
+    const fn blocks_until(self, removals: usize) -> u64 {
+        (removals as u64).wrapping_sub(self.block()) % Self::BLOCKS_PER_CYCLE
     }
 
     pub(crate) const fn block(self) -> u64 {

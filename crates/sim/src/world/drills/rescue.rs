@@ -215,7 +215,7 @@ fn round_that_removed_leader_began_alone_hides_no_collection() {
         let round_on = |world: &World, node: usize| {
             CollectRound(world.nodes[node].shards[0].version_floor(&cart).expect("it votes"))
         };
-        for _ in 0..2 {
+        for removals in 0..2 {
             let nodes = drill.nodes_for(&cart);
             let (leader, survivor) = (nodes[0], nodes[1]);
             drill.set(leader, &cart, "apple", Expiry::Never);
@@ -225,7 +225,7 @@ fn round_that_removed_leader_began_alone_hides_no_collection() {
             drill.kill(&nodes[1..]);
             drill.wait(1);
             let round = round_on(&drill.world, leader);
-            let row = RescuedRow { round, ..stored_row(drill, leader, &cart) };
+            let row = RescuedRow { round, removals, ..stored_row(drill, leader, &cart) };
             drill.kill(&[leader]);
             drill.start(&nodes[1..]);
             drill.wait(30);
@@ -237,5 +237,32 @@ fn round_that_removed_leader_began_alone_hides_no_collection() {
             drill.wait(1);
             assert_eq!(rescue(drill, survivor, &cart, &row), Doubtful);
         }
+    });
+}
+
+/// The drop of a strong bucket raises each node's round to its own highest ballot, which may lie in any block.
+#[test]
+fn round_in_block_of_later_removal_hides_no_collection() {
+    run_drill(5, 1, |drill| {
+        let cart = key("default", "cart");
+        let nodes = drill.nodes_for(&cart);
+        drill.set(nodes[0], &cart, "apple", Expiry::Never);
+        drill.wait(1);
+        let round = CollectRound(70_000).next(1);
+        let row = RescuedRow { round, ..stored_row(drill, nodes[1], &cart) };
+        for (removals, &node) in nodes[1..3].iter().enumerate() {
+            drill.kill(&[node]);
+            drill.wait(40);
+            drill.commit(nodes[0], Some(node), StagedChange::RemoveDead);
+            drill.wait(40);
+            if removals == 0 {
+                let owner = drill.nodes_for(&cart)[0];
+                collect(drill, owner, &cart);
+            }
+            assert_eq!(rescue(drill, nodes[0], &cart, &row), Doubtful);
+        }
+        // The second node took part in that round, and none has followed.
+        let row = RescuedRow { removals: 1, ..row };
+        assert_eq!(rescue(drill, nodes[0], &key("default", "unseen"), &row), Merged);
     });
 }
