@@ -110,11 +110,13 @@ fn empty_mount_point_is_not_taken_for_empty_store() {
     let [(_old_dir, mut old), (_new_dir, new)] = [(); 2].map(|()| Node::standalone(&[]));
     old.stop();
     let store = old.data.join("store");
-    std::fs::remove_dir_all(&store).expect("it exists");
-    std::fs::create_dir(&store).expect("it is writable");
     let data = old.data.to_str().expect("a plain path");
-    let output = new.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]);
-    assert!(!output.status.success() && stderr(&output).contains("has no store"), "{output:?}");
+    for mount_point in [&store.join("data"), &store] {
+        std::fs::remove_dir_all(mount_point).expect("it exists");
+        std::fs::create_dir(mount_point).expect("it is writable");
+        let output = new.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]);
+        assert!(!output.status.success() && stderr(&output).contains("has no store"), "{output:?}");
+    }
     assert_eq!(store.read_dir().expect("it exists").count(), 0);
 }
 

@@ -110,17 +110,6 @@ impl DataDir {
         file_system::exists(&self.store())
     }
 
-    /// Fails if opening the store would create an empty one, as in the mount point of a missing disk.
-    pub(crate) fn check_store_exists(&self) -> Result<(), StartError> {
-        if stator_store::exists_in(&self.store()) {
-            return Ok(());
-        }
-        Err(StartError::Config(format!(
-            "{} has no store: check that its disk is mounted and readable",
-            self.root.display()
-        )))
-    }
-
     /// Fails if there is a store on disk. Booting without that store would make it look like a stale copy,
     /// which the next boot would quarantine.
     pub(crate) fn check_no_store(&self) -> Result<(), StartError> {

@@ -14,10 +14,11 @@ use stator_core::protocol::store::{KeyRange, Keyspace, ScanItem, Store, StoreErr
 use stator_core::replica::{Rounds, StoreKey, decode_record};
 use stator_core::ring::Ring;
 use stator_core::types::{Head, member_value};
-use stator_store::{DiskEngine, DiskSettings, Gap, OpenedStore, open_on_disk};
+use stator_store::{DiskEngine, DiskSettings, Gap, OpenedStore};
 
 use crate::error::StartError;
 use crate::identity::{DataDir, Identity};
+use crate::owner::open_claimed;
 
 /// The number of rows per scan.
 const SCAN_BATCH_SIZE: usize = 64;
@@ -74,10 +75,9 @@ impl OfflineStore {
             let message = format!("the node of {} has never stored anything", path.display());
             return Err(StartError::Config(message));
         };
-        data_dir.check_store_exists()?;
         // Request the old engine, so that opening an old store doesn't migrate it.
         let settings = DiskSettings { engine: DiskEngine::Fjall, ..DiskSettings::default() };
-        let OpenedStore { store, gap, .. } = open_on_disk(&data_dir.store(), &settings)?;
+        let OpenedStore { store, gap, .. } = open_claimed(&data_dir, &settings)?;
         let mut rounds = Rounds::default();
         let store_error = |source| StartError::Store { path: data_dir.store(), source };
         rounds.load(|_| true, &*store).map_err(store_error)?;

@@ -12,6 +12,7 @@ use stator_core::protocol::mark::RunHistory;
 use stator_core::protocol::store::{Batch, Keyspace, ReadStore, Store, StoreError};
 use stator_core::replica::readable;
 use stator_core::shard::StoreCondition;
+use stator_store::{DiskSettings, OpenedStore, open_on_disk};
 
 use crate::error::StartError;
 use crate::identity::{DataDir, Identity};
@@ -107,6 +108,25 @@ pub(crate) fn claim(
     store.sync().map_err(store_error)?;
     identity.record_store_boot()?;
     Ok(outcome)
+}
+
+/// Opens a stopped node's store. Fails if it is missing or was never claimed, as in the mount point of a missing disk.
+pub(crate) fn open_claimed(
+    data_dir: &DataDir,
+    settings: &DiskSettings,
+) -> Result<OpenedStore, StartError> {
+    let path = data_dir.store();
+    if stator_store::exists_in(&path) {
+        let opened = open_on_disk(&path, settings)?;
+        let is_damaged = opened.gap.is_some() || opened.suspect_reason.is_some();
+        if is_damaged || !matches!(OwnerRecord::read(&*opened.store), Ok(None)) {
+            return Ok(opened);
+        }
+    }
+    Err(StartError::Config(format!(
+        "{} has no store: check that its disk is mounted, and that no file was moved away",
+        path.display()
+    )))
 }
 
 /// Rewrites the owner record after an operator has accepted data loss. The latest record may be among the

@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 use stator_core::protocol::store::{Batch, Keyspace, Store, StoreError};
 use stator_core::replica::salvage::Ownership;
 use stator_core::replica::{change_log_rows, drop_lost_objects, key_index_rows};
-use stator_store::{DiskEngine, DiskSettings, open_on_disk};
+use stator_store::{DiskEngine, DiskSettings};
 
 use super::{Loss, ownership, salvage};
 use crate::error::StartError;
 use crate::identity::{DataDir, Identity};
+use crate::owner::open_claimed;
 
 /// The outcome of [`accept_loss`].
 #[derive(Debug)]
@@ -33,10 +34,9 @@ pub fn accept_loss(path: &Path) -> Result<AcceptedLoss, StartError> {
         )));
     };
     data_dir.resume_salvage()?;
-    data_dir.check_store_exists()?;
     let settings =
         DiskSettings { engine: DiskEngine::detect(&data_dir.store()), ..DiskSettings::default() };
-    let opened = open_on_disk(&data_dir.store(), &settings)?;
+    let opened = open_claimed(&data_dir, &settings)?;
     let (store, quarantine_path) =
         salvage(opened, Loss::Accepted, &settings, &data_dir, &identity)?;
     let dropped = drop_lost(&*store, ownership);
