@@ -57,7 +57,7 @@ pub enum RescueOutcome {
     Known,
     /// The row loses to a write that may never have seen it.
     Superseded,
-    /// The cluster may have deleted the row and since collected the tombstone.
+    /// The cluster may have deleted the row and since collected the tombstone, or its collection has expired there.
     Doubtful,
     /// The cluster's total may already include the row's increments.
     MayBeCounted,
@@ -205,12 +205,15 @@ impl Db<'_> {
         };
         let row = &RescuedRow { state, ..*row };
         let (now, merged) = (self.now(), current.clone().merge(row.state.clone()));
-        let is_skipped = row.may_be_collected(round) && policy == DoubtfulPolicy::Skip;
+        let may_skip = policy == DoubtfulPolicy::Skip;
+        let is_skipped = may_skip
+            && (row.may_be_collected(round) || verdict::revives_members(&current, &merged, now));
         let mut head_stamps = None;
         if key.is_member() {
             let head = self.read_head(key, &merged).await?;
             if let Some(outcome) = verdict::judge_member(key, row, &current, &merged, &head, now) {
                 // Its head may have been skipped too.
+                let is_skipped = is_skipped || may_skip && head.has_expired(now);
                 return Ok(if is_skipped { RescueOutcome::Doubtful } else { outcome });
             }
             head_stamps = Some((head.floor, Stamp::default()));

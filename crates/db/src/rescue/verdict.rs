@@ -205,9 +205,19 @@ fn acts_as_delete(rescued: &ObjectState, current: &ObjectState, now: WallTime) -
 /// Whether removed members would stay for good. The last removal clears the expiry, but a rescue applies no removals.
 fn keeps_removed_members(current: &ObjectState, merged: &ObjectState, now: WallTime) -> bool {
     let (ours, result) = (Head::from_state(current), Head::from_state(merged));
-    ours.expires_at.is_some()
-        && (&result.value, result.floor) == (&ours.value, ours.floor)
+    ours.expires_at.is_some_and(|at| at > now)
+        && has_same_members(&ours, &result)
         && result.container(now).is_some_and(|container| was_emptied(merged, container))
+}
+
+/// Whether a renewal would bring back the members of an expired collection, even those that the node had removed.
+pub(super) fn revives_members(current: &ObjectState, merged: &ObjectState, now: WallTime) -> bool {
+    let (ours, result) = (Head::from_state(current), Head::from_state(merged));
+    ours.has_expired(now) && has_same_members(&ours, &result) && result.container(now).is_some()
+}
+
+fn has_same_members(head: &Head, other: &Head) -> bool {
+    head.value == other.value && head.floor == other.floor
 }
 
 /// Whether both versions may stem from one write. `EXPIRE`, `PERSIST` and `GETDEL` keep that write's time (rule 7), so

@@ -10,7 +10,7 @@ use stator_core::protocol::effect::Input;
 use stator_core::protocol::query::{Query, QueryId};
 use stator_core::protocol::request::{NewValue, Precedence};
 use stator_core::types::{Change, Document, Edit, Head, Update};
-use stator_db::RescueOutcome::{Conflict, Known, Merged, Superseded};
+use stator_db::RescueOutcome::{Conflict, Doubtful, Known, Merged, Superseded};
 use stator_db::{Db, DoubtfulPolicy, Expiry, RescueConflict, RescueOutcome, RescuedRow, RowSource};
 use stator_redis::Reply;
 
@@ -307,16 +307,17 @@ fn rescue_brings_no_last_write_wins_into_bucket_with_siblings() {
 }
 
 #[test]
-fn last_removal_lifts_no_expiry_from_clusters_members() {
+fn only_renewal_of_live_collection_prolongs_its_members() {
     let cases = [
-        (&["SREM k old"][..], true, Known, 0),
-        (&["SREM k old", "SADD k new"], false, Conflict(RescueConflict::Refilled), 0),
-        (&["DEL k", "SADD k new"], false, Merged, 0),
+        (&["SREM k old"][..], true, [Known; 2]),
+        (&["SREM k old", "SADD k new"], false, [Conflict(RescueConflict::Refilled), Doubtful]),
+        (&["SREM k old", "SADD k new", "EXPIRE k 5000"], false, [Merged, Doubtful]),
+        (&["DEL k", "SADD k new"], false, [Merged; 2]),
         // A hint has only the head.
-        (&["PERSIST k"], true, Merged, 1),
+        (&["PERSIST k"], true, [Merged, Doubtful]),
     ];
-    for (lines, is_empty, expected, count) in cases {
-        for elapsed in [0, 20_000] {
+    for (lines, is_empty, outcomes) in cases {
+        for (elapsed, expected) in [0, 20_000].into_iter().zip(outcomes) {
             let mut pair = Pair::new();
             Arc::make_mut(&mut pair.removed.view).all_upgraded = true;
             send(&pair.removed, &["SADD k old", "EXPIRE k 10"]);
@@ -327,7 +328,11 @@ fn last_removal_lifts_no_expiry_from_clusters_members() {
             let outcome = run_now(db(&pair.cluster).rescue(&head(), &row, DoubtfulPolicy::Skip));
             assert_eq!(outcome, expected, "{lines:?}");
             pair.cluster.state().millis += 20_000;
-            assert_eq!(pair.cluster.command(0, "SISMEMBER k old"), Reply::Integer(count));
+            let is_renewed = expected == Merged && !lines.contains(&"DEL k");
+            assert_eq!(
+                pair.cluster.command(0, "SISMEMBER k old"),
+                Reply::Integer(is_renewed.into())
+            );
         }
     }
 }
@@ -363,7 +368,7 @@ fn row_from_earlier_round_is_merged_only_on_request() {
     let pair = Pair::new();
     send(&pair.removed, &["INCRBY k 5"]);
     pair.pass_collection_round();
-    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), RescueOutcome::Doubtful);
+    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), Doubtful);
     assert_eq!(pair.cluster.command(0, "EXISTS k"), Reply::Integer(0));
     assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Merge), Merged);
     assert_eq!(pair.cluster.command(0, "GET k"), Reply::text("5"));
