@@ -6,10 +6,13 @@
 
 mod verdict;
 
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
 use stator_core::feature::Feature;
 use stator_core::object::{Generation, ObjectKey, ObjectState, Value};
 use stator_core::protocol::collect::CollectRound;
-use stator_core::protocol::request::{GetResponse, StrongOutcome};
+use stator_core::protocol::request::{GetResponse, RequestError, StrongOutcome};
 use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::replica::may_have_collected;
 use stator_core::strong::{self, Condition, Revision, Write};
@@ -177,9 +180,15 @@ impl Db<'_> {
         if !row.state.entries().is_empty() || !view.all_support(Feature::Types) {
             self.enable_types().await?;
         }
+        // A get reports its replicas' earliest round, and an idle replica may stay behind the one that refused the put.
+        let refused_at = &AtomicU64::new(0);
         retry(|| async move {
-            let scope = self.budget.scope();
-            self.with_budget(&scope).merge_row(key, row, policy).await
+            let (scope, min_round) = (self.budget.scope(), CollectRound(refused_at.load(Relaxed)));
+            let result = self.with_budget(&scope).merge_row(key, row, policy, min_round).await;
+            if let Err(Error::Request(RequestError::LaterRound(round))) = result {
+                refused_at.fetch_max(round.0, Relaxed);
+            }
+            result
         })
         .await
     }
@@ -189,9 +198,11 @@ impl Db<'_> {
         key: &ObjectKey,
         row: &RescuedRow,
         policy: DoubtfulPolicy,
+        min_round: CollectRound,
     ) -> Result<RescueOutcome, Error> {
         let GetResponse { state: current, round, generation, .. } =
             self.get_row(key.clone()).await?;
+        let round = round.max(min_round);
         // The row's bucket was dropped meanwhile.
         if generation.is_some_and(|current| current != key.generation()) {
             return Ok(RescueOutcome::Known);

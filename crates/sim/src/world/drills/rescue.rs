@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use stator_core::object::{Container, ObjectKey};
 use stator_core::protocol::collect::CollectRound;
-use stator_core::protocol::request::{GetResponse, Response};
+use stator_core::protocol::request::{GetResponse, Operation, Response};
 use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::ring::StagedChange;
 use stator_db::RescueOutcome::{Doubtful, Known, Merged, Superseded};
@@ -176,6 +176,32 @@ fn member_is_restored_although_weak_read_misses_its_head() {
             db.rescue(&field(&map), &member, DoubtfulPolicy::Skip).await
         });
         assert_eq!(outcome, Ok(Merged));
+    });
+}
+
+#[test]
+fn replica_at_earlier_round_neither_blocks_rescue_nor_hides_doubt() {
+    let read_at_round_zero: Hook = |_, operation, _| {
+        let is_get = matches!(operation, Operation::Get { .. });
+        async move { is_get.then(|| Ok(Response::Get(GetResponse::unwritten().into()))) }.boxed()
+    };
+    run_drill(3, 1, |drill| {
+        let source = key("default", "source");
+        drill.set(0, &source, "apple", Expiry::Never);
+        drill.wait(1);
+        let row = stored_row(drill, 0, &source);
+        collect(drill, 0, &source);
+        for (policy, expected) in
+            [(DoubtfulPolicy::Skip, Doubtful), (DoubtfulPolicy::Merge, Merged)]
+        {
+            let row = row.clone();
+            let outcome = drill.call_node(1, async move |node| {
+                let node = FailingNode::new(node, usize::MAX, Some(read_at_round_zero));
+                let db = Db::new(&node, Duration::from_secs(2), usize::MAX);
+                db.rescue(&key("default", "cart"), &row, policy).await
+            });
+            assert_eq!(outcome, Ok(expected));
+        }
     });
 }
 
