@@ -106,11 +106,14 @@ fn rescue_from_another_cluster_changes_no_counter_or_strong_key() {
 }
 
 #[test]
-fn empty_mount_point_is_not_taken_for_empty_store() {
+fn rescue_reports_missing_and_quarantined_stores() {
     let [(_old_dir, mut old), (_new_dir, new)] = [(); 2].map(|()| Node::standalone(&[]));
     old.stop();
     let store = old.data.join("store");
     let data = old.data.to_str().expect("a plain path");
+    std::fs::create_dir(old.data.join("store.aside-1-0")).expect("it is writable");
+    let output = new.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]);
+    assert!(stderr(&output).contains("store.aside-1-0 is not read"), "{output:?}");
     for mount_point in [&store.join("data"), &store] {
         std::fs::remove_dir_all(mount_point).expect("it exists");
         std::fs::create_dir(mount_point).expect("it is writable");

@@ -43,6 +43,7 @@ use crate::error::StartError;
 const LOCK_FILE: &str = "lock";
 const IDENTITY_DIR: &str = "identity";
 const STORE_DIR: &str = "store";
+const QUARANTINE_PREFIX: &str = "store.aside-";
 /// The directory into which a damaged store's readable data is copied.
 const SALVAGE_DIR: &str = "store.salvage";
 /// The name that [`SALVAGE_DIR`] gets once the copy is complete.
@@ -127,9 +128,18 @@ impl DataDir {
         Ok(quarantine_path)
     }
 
+    pub(crate) fn quarantined_stores(&self) -> Vec<PathBuf> {
+        let mut paths = file_system::entries(&self.root).unwrap_or_default();
+        paths.retain(|path| {
+            path.file_name()
+                .is_some_and(|name| name.to_string_lossy().starts_with(QUARANTINE_PREFIX))
+        });
+        paths
+    }
+
     fn unused_quarantine_path(&self, boot: BootNumber) -> PathBuf {
         let candidates =
-            (0..).map(|suffix| self.root.join(format!("{STORE_DIR}.aside-{}-{suffix}", boot.0)));
+            (0..).map(|suffix| self.root.join(format!("{QUARANTINE_PREFIX}{}-{suffix}", boot.0)));
         candidates.into_iter().find(|path| !file_system::exists(path)).expect("some number is free")
     }
 

@@ -30,7 +30,7 @@ pub struct OfflineStore {
     /// The number of objects and hints skipped so far because even their keys are unreadable.
     pub unreadable: u64,
     /// A gap in the store's log, if any. Writes in the gap are neither returned nor counted in `unreadable`.
-    pub gap: Option<Gap>,
+    gap: Option<Gap>,
     node: NodeId,
     store: Arc<dyn Store>,
     rounds: Rounds,
@@ -38,7 +38,7 @@ pub struct OfflineStore {
     ring: Arc<Ring>,
     /// A stack of the remaining scans, with the current one on top.
     scans: Vec<Scan>,
-    _data_dir: DataDir,
+    data_dir: DataDir,
 }
 
 /// One pass over objects or hints. Members get separate passes, since their heads must come first.
@@ -102,7 +102,7 @@ impl OfflineStore {
                 .unwrap_or_default(),
             ring,
             scans: scans.collect(),
-            _data_dir: data_dir,
+            data_dir,
         })
     }
 
@@ -114,6 +114,20 @@ impl OfflineStore {
     /// Whether the node's own ring has removed the member with this id.
     pub fn has_removed(&self, id: &str) -> bool {
         self.ring.removed.iter().any(|node| node.to_string() == id)
+    }
+
+    /// Describes the data that the node once had, but that [`Self::next_batch`] won't return.
+    pub fn warnings(&self) -> Vec<String> {
+        let gap = self.gap.iter().map(|gap| format!("{gap}; the rest is rescued"));
+        let is_unfilled =
+            self.rounds.unknown().any(|partition| self.ring.owns(self.node, partition));
+        let unfilled = is_unfilled.then(|| {
+            "the store was waiting to be filled: if it replaced one that still exists, rescue that too".to_owned()
+        });
+        let quarantined = self.data_dir.quarantined_stores().into_iter().map(|path| {
+            format!("{} is not read: to rescue it too, swap it with `store`", path.display())
+        });
+        gap.chain(unfilled).chain(quarantined).collect()
     }
 
     /// How many other members the node's own ring has removed.

@@ -89,8 +89,8 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
     } else {
         RescueSource::Member
     };
-    if let Some(gap) = node_data.gap {
-        anstream::eprintln!("warning: {gap}; the rest is rescued");
+    for warning in node_data.warnings() {
+        anstream::eprintln!("warning: {warning}");
     }
     let rescue = Rescue {
         owners: Owners::discover(&client).await?,
