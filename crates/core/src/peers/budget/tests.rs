@@ -156,7 +156,7 @@ proptest! {
     #[test]
     fn waiter_is_woken_and_served(ceiling in 1..200 * MIB, debt in 0..64 * MIB) {
         let mut budget = BackgroundBudget::new(rate(ceiling));
-        budget.spend(at(0), budget.allowance().get() / 4 + 1 + debt);
+        budget.spend(at(1), budget.allowance().get() / 4 + 1 + debt);
         prop_assert!(!budget.allows(at(1)));
         let wake_time = budget.wake_at(at(1)).expect("a task is waiting");
         prop_assert!(budget.wake_at(at(2)).is_none(), "one timer is enough");
