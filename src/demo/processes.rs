@@ -169,6 +169,8 @@ impl Cluster {
         command.args(["--peer", &node.peer.to_string(), "--http", &node.http.to_string()]);
         command.args(["--resp", &node.resp.to_string()]);
         command.args(["--shards", "1", "--cache-bytes", CACHE_BYTES]);
+        // All nodes share one machine, so a stall would otherwise fail a step.
+        command.args(["--request-timeout", "10s"]);
         // Make the nodes exit with the demo, even if it is killed with SIGKILL.
         command.args(["--stop-with-parent", &std::process::id().to_string()]);
         command.args(cluster_args).args(node.region_flags());
