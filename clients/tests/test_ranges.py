@@ -299,7 +299,6 @@ def test_a_feed_assembles_each_collection_once(language, db, line_proxy, name, l
         assert put.entry.value == db.bucket(name).get(put.key).value
 
 
-@pytest.mark.timeout(1200)  # A debug node sends 68 MB eight times, which takes minutes on one core.
 def test_a_collection_too_large_for_a_line_arrives_whole(languages, tmp_path):
     # More than the 64 MiB that a node reads at once.
     fields = {f"f{number}": f"{number:04}" * 62_500 for number in range(272)}
