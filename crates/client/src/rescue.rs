@@ -29,7 +29,8 @@ pub struct RescueRequest {
     /// The removed node's relation to the cluster. Nodes before 0.3.0 refuse this field and the following ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<RescueSource>,
-    /// How many other members the removed node's ring had removed. Without it, more rows are doubtful.
+    /// How many other members the removed node's ring had removed. Omit it unless all its members ran 0.3.0 or later: any
+    /// collection round then makes the row doubtful.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub removals: Option<usize>,
     /// A strong key's highest fencing token.

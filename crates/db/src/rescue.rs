@@ -28,8 +28,9 @@ pub struct RescuedRow {
     pub state: ObjectState,
     /// The collection round of the row's partition on that node.
     pub round: CollectRound,
-    /// How many other members that node's ring had removed.
-    pub removals: usize,
+    /// How many other members that node's ring had removed. `None` if a member may have run a release before 0.3.0, whose
+    /// rounds don't depend on removals.
+    pub removals: Option<usize>,
     pub source: RowSource,
     /// A strong key's highest fencing token.
     pub fence: Option<u64>,
@@ -120,8 +121,9 @@ impl RescuedRow {
     /// The row's round, or zero if a cluster with this many removals may have used the number again. For example, the drop
     /// of a strong bucket can raise one node's round into the block of the next removal.
     fn comparable_round(&self, removals: usize) -> CollectRound {
+        let Some(known_removals) = self.removals else { return CollectRound(0) };
         // A cancellation reinstates members, so the count may not have risen.
-        let first = self.removals.min(removals.saturating_sub(1)) + 1;
+        let first = known_removals.min(removals.saturating_sub(1)) + 1;
         let is_reused = (first..=removals).any(|count| self.round.is_in_block_of(count));
         if self.source == RowSource::Member && !is_reused { self.round } else { CollectRound(0) }
     }

@@ -36,6 +36,8 @@ pub struct OfflineStore {
     rounds: Rounds,
     lifecycles: Lifecycles,
     ring: Arc<Ring>,
+    /// Whether every member of `ring` had reported the current format, after which none can be rolled back.
+    all_upgraded: bool,
     /// A stack of the remaining scans, with the current one on top.
     scans: Vec<Scan>,
     data_dir: DataDir,
@@ -70,8 +72,8 @@ impl OfflineStore {
     pub fn open(path: &Path) -> Result<Self, StartError> {
         let data_dir = DataDir::lock_existing(path)?;
         let identity = Identity::peek(&data_dir.identity())?;
-        let ring = identity.cluster.as_ref().and_then(|(_, facts)| facts.ring.clone());
-        let Some(ring) = ring else {
+        let facts = identity.cluster.as_ref().map(|(_, facts)| facts);
+        let Some((facts, ring)) = facts.and_then(|facts| Some((facts, facts.ring.clone()?))) else {
             let message = format!("the node of {} has never stored anything", path.display());
             return Err(StartError::Config(message));
         };
@@ -95,11 +97,8 @@ impl OfflineStore {
             node: identity.node,
             store,
             rounds,
-            lifecycles: identity
-                .cluster
-                .as_ref()
-                .map(|(_, facts)| facts.lifecycles())
-                .unwrap_or_default(),
+            lifecycles: facts.lifecycles(),
+            all_upgraded: facts.are_all_upgraded(),
             ring,
             scans: scans.collect(),
             data_dir,
@@ -130,9 +129,10 @@ impl OfflineStore {
         gap.chain(unfilled).chain(quarantined).collect()
     }
 
-    /// How many other members the node's own ring has removed.
-    pub fn removals(&self) -> usize {
-        self.ring.removed.iter().filter(|&&node| node != self.node).count()
+    /// How many other members the node's own ring has removed, or `None` if its cluster wasn't fully upgraded.
+    pub fn removals(&self) -> Option<usize> {
+        let removed = self.ring.removed.iter().filter(|&&node| node != self.node);
+        self.all_upgraded.then(|| removed.count())
     }
 
     /// Returns the next objects, or an empty batch at the end. Members come in later batches than their

@@ -52,7 +52,7 @@ struct Rescue {
     client: Client,
     owners: Owners,
     source: RescueSource,
-    removals: usize,
+    removals: Option<usize>,
     with_doubtful: bool,
     /// How often each bucket was dropped.
     drops: Mutex<HashMap<BucketName, u64>>,
@@ -200,7 +200,7 @@ impl Rescue {
         let mut request = RescueRequest::new(key, &row);
         request.with_doubtful = self.with_doubtful;
         request.source = Some(self.source);
-        request.removals = Some(self.removals);
+        request.removals = self.removals;
         request.fence = *fence;
         request.is_empty = object.is_empty;
         request.head_expires_at =

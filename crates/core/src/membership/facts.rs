@@ -154,6 +154,14 @@ impl Facts {
         self.nodes.get(&node).map_or(DataFormat::FIRST, |fact| fact.format)
     }
 
+    /// Whether all members have reported the current format.
+    pub fn are_all_upgraded(&self) -> bool {
+        let is_upgraded = |node: &NodeId| {
+            self.format_of(*node) >= DataFormat::CURRENT || self.change.dead.contains(node)
+        };
+        self.ring.as_ref().is_some_and(|ring| ring.members.keys().all(is_upgraded))
+    }
+
     pub fn shard_counts(&self) -> ShardCounts {
         self.nodes.iter().map(|(&node, fact)| (node, fact.shards)).collect()
     }

@@ -82,7 +82,7 @@ fn parse(body: Bytes) -> Result<ParsedRequest, Box<dyn std::error::Error>> {
     let row = RescuedRow {
         state,
         round: CollectRound(request.round),
-        removals: request.removals.unwrap_or_default(),
+        removals: request.removals,
         source: match request.source {
             None | Some(RescueSource::Member) => RowSource::Member,
             Some(RescueSource::Diverged) => RowSource::Diverged,

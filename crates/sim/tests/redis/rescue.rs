@@ -65,6 +65,10 @@ impl Pair {
         run_now(db(&self.cluster).rescue(key, &self.row(key), if_doubtful))
     }
 
+    fn rescue_row(&self, key: &ObjectKey, row: &RescuedRow) -> RescueOutcome {
+        run_now(db(&self.cluster).rescue(key, row, DoubtfulPolicy::Skip))
+    }
+
     fn rescue_members(&self, container: Container, names: &[&str]) -> Vec<RescueOutcome> {
         self.rescue(&head(), DoubtfulPolicy::Skip);
         names
@@ -286,7 +290,7 @@ fn only_clusters_clock_expires_rescued_members() {
         assert!(stator_db::has_value(&key, &row.state, Some(&old_head)));
         pair.cluster.state().millis += elapsed;
         send(&pair.cluster, &["SADD k b"]);
-        assert_eq!(run_now(db(&pair.cluster).rescue(&key, &row, DoubtfulPolicy::Skip)), expected);
+        assert_eq!(pair.rescue_row(&key, &row), expected);
     }
 }
 
@@ -325,7 +329,7 @@ fn only_renewal_of_live_collection_prolongs_its_members() {
             send(&pair.removed, lines);
             pair.cluster.state().millis += elapsed;
             let row = RescuedRow { is_empty, ..pair.row(&head()) };
-            let outcome = run_now(db(&pair.cluster).rescue(&head(), &row, DoubtfulPolicy::Skip));
+            let outcome = pair.rescue_row(&head(), &row);
             assert_eq!(outcome, expected, "{lines:?}");
             pair.cluster.state().millis += 20_000;
             let is_renewed = expected == Merged && !lines.contains(&"DEL k");
@@ -342,7 +346,7 @@ fn emptied_map_hides_no_value_that_is_rescued_next() {
     let mut pair = Pair::new();
     send(&pair.removed, &["HSET k a b", "HDEL k a"]);
     let row = RescuedRow { is_empty: true, ..pair.row(&head()) };
-    assert_eq!(run_now(db(&pair.cluster).rescue(&head(), &row, DoubtfulPolicy::Skip)), Known);
+    assert_eq!(pair.rescue_row(&head(), &row), Known);
     pair.removed = SingleNode::seeded(3);
     send(&pair.removed, &["INCR k"]);
     assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), Merged);
@@ -372,6 +376,18 @@ fn row_from_earlier_round_is_merged_only_on_request() {
     assert_eq!(pair.cluster.command(0, "EXISTS k"), Reply::Integer(0));
     assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Merge), Merged);
     assert_eq!(pair.cluster.command(0, "GET k"), Reply::text("5"));
+}
+
+/// Under 0.2.0, a removed leader and its successor may each have begun round 5.
+#[test]
+fn equal_round_proves_nothing_before_upgrade_is_complete() {
+    let pair = Pair::new();
+    send(&pair.removed, &["SET k v"]);
+    pair.pass_collection_round();
+    for (removals, expected) in [(None, Doubtful), (Some(0), Merged)] {
+        let row = RescuedRow { round: CollectRound(5), removals, ..pair.row(&head()) };
+        assert_eq!(pair.rescue_row(&head(), &row), expected);
+    }
 }
 
 #[test]

@@ -31,15 +31,6 @@ impl Membership {
         }
     }
 
-    /// Whether all members have reported the current format.
-    pub(super) fn are_all_upgraded(&self) -> bool {
-        let facts = self.facts.facts();
-        let is_upgraded = |node: &NodeId| {
-            facts.format_of(*node) >= DataFormat::CURRENT || facts.change.dead.contains(node)
-        };
-        facts.ring.as_ref().is_some_and(|ring| ring.members.keys().all(is_upgraded))
-    }
-
     /// Filters `nodes` for those that have not reported the current format, and were not declared dead. Data
     /// that needs this format must wait for them.
     pub(super) fn with_old_format(

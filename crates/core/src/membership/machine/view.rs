@@ -40,7 +40,7 @@ impl Membership {
             uses_types: self.facts.facts().uses_types,
             feature_levels: Arc::clone(&self.peers.older_versions),
             format: self.disk.facts.format,
-            all_upgraded: self.are_all_upgraded(),
+            all_upgraded: self.facts.facts().are_all_upgraded(),
             clock: self.cluster_clock(),
             system_clocks: Some(Arc::clone(self.clocks.measurements())),
             dissenting_clock: self.clock_dissent(),

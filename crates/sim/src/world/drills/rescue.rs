@@ -23,7 +23,8 @@ fn with_one_replica(db: Db<'_>) -> Db<'_> {
 
 fn stored_row(drill: &Drill, node: usize, key: &ObjectKey) -> RescuedRow {
     let state = durable_object(&drill.world.nodes[node].disk, key).expect("it is stored");
-    RescuedRow { state, cluster_round: Some(CollectRound(0)), ..RescuedRow::default() }
+    let (removals, cluster_round) = (Some(0), Some(CollectRound(0)));
+    RescuedRow { state, removals, cluster_round, ..RescuedRow::default() }
 }
 
 /// Replaces a value on a node that is cut off, and returns its row.
@@ -241,7 +242,7 @@ fn round_that_removed_leader_began_alone_hides_no_collection() {
         let round_on = |world: &World, node: usize| {
             CollectRound(world.nodes[node].shards[0].version_floor(&cart).expect("it votes"))
         };
-        for removals in 0..2 {
+        for removals in [Some(0), Some(1)] {
             let nodes = drill.nodes_for(&cart);
             let (leader, survivor) = (nodes[0], nodes[1]);
             drill.set(leader, &cart, "apple", Expiry::Never);
@@ -288,7 +289,7 @@ fn round_in_block_of_later_removal_hides_no_collection() {
             assert_eq!(rescue(drill, nodes[0], &cart, &row), Doubtful);
         }
         // The second node took part in that round, and none has followed.
-        let row = RescuedRow { removals: 1, ..row };
+        let row = RescuedRow { removals: Some(1), ..row };
         assert_eq!(rescue(drill, nodes[0], &key("default", "unseen"), &row), Merged);
     });
 }

@@ -151,7 +151,7 @@ fn rescue() -> Value {
         "round": property("integer", "The collection round of the row's partition on that node."),
         "with_doubtful": property("boolean", "Merges the row even if it may have been deleted."),
         "source": property("string", "That node's relation to the cluster: `member`, `diverged` or `foreign`."),
-        "removals": property("integer", "How many other members that node's ring had removed."),
+        "removals": property("integer", "How many other members that node's ring had removed, if all ran 0.3.0 or later."),
         "fence": property("integer", "A strong key's highest fencing token."),
         "cluster_round": property("integer", "For a strong key, the highest collection round of its present owners."),
         "head_expires_at": property("integer", "For a member, when its set or map expires, in Unix milliseconds."),
