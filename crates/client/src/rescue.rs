@@ -74,7 +74,7 @@ pub enum RescueResponse {
     MayBeCounted,
     /// It was merged into the cluster's row.
     Merged,
-    /// Skipped: it loses to a write that may never have seen it. A request without a `source` gets `known` instead.
+    /// It, or a field of it, loses to a write that may never have seen it. A request without a `source` gets `known` instead.
     Superseded,
 }
 

@@ -59,7 +59,7 @@ pub enum RowSource {
 pub enum RescueOutcome {
     /// The cluster has seen all of the row's updates.
     Known,
-    /// The row loses to a write that may never have seen it.
+    /// The row loses to a write that may never have seen it. If only some fields of a nested map lose, the others are merged.
     Superseded,
     /// The cluster may have deleted the row and since collected the tombstone, or its collection has expired there.
     Doubtful,
@@ -221,13 +221,16 @@ impl Db<'_> {
         let may_skip = policy == DoubtfulPolicy::Skip;
         let is_skipped = may_skip
             && (row.may_be_collected(round) || verdict::revives_members(&current, &merged, now));
-        let mut head_stamps = None;
+        let (mut head_stamps, mut outcome) = (None, RescueOutcome::Merged);
         if key.is_member() {
             let head = self.read_head(key, &merged).await?;
             if let Some(outcome) = verdict::judge_member(key, row, &current, &merged, &head, now) {
                 // Its head may have been skipped too.
                 let is_skipped = is_skipped || may_skip && head.has_expired(now);
                 return Ok(if is_skipped { RescueOutcome::Doubtful } else { outcome });
+            }
+            if verdict::is_member_superseded(row, &current, &merged, &head) {
+                outcome = RescueOutcome::Superseded;
             }
             head_stamps = Some((head.floor, Stamp::default()));
         } else if let Some(outcome) = verdict::judge_head(row, &current, &merged, now) {
@@ -249,7 +252,7 @@ impl Db<'_> {
         // A replica at a later round refuses this put, and the checks above are then repeated.
         let seen = Some(Seen { round: round.0, generation, state: row.state.clone() });
         put(self, key.clone(), Change { seen, head_stamps, ..Change::default() }).await?;
-        Ok(RescueOutcome::Merged)
+        Ok(outcome)
     }
 
     /// Reads a member's head. If that hides the member, it asks all replicas, since a weak quorum may miss the head that was

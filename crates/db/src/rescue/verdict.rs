@@ -7,7 +7,7 @@ use stator_core::object::{
 use stator_core::protocol::collect::CollectRound;
 use stator_core::replica::LINEAGE_SPAN;
 use stator_core::strong::Revision;
-use stator_core::time::WallTime;
+use stator_core::time::{Stamp, WallTime};
 use stator_core::types::{Document, Head, Kind, member_value, was_emptied};
 
 use super::RescueOutcome::{Conflict, Known, Superseded};
@@ -50,12 +50,27 @@ fn keeps_type(part: &ObjectState, merged: &ObjectState, now: WallTime) -> bool {
     is_base || Head::from_state(merged).has_plain_value(merged, now)
 }
 
-/// Whether `test` holds for a value and its merged counterpart, or for any field if both are maps.
-fn any_field(part: &Document, merged: &Document, test: fn(&Document, &Document) -> bool) -> bool {
-    let (Document::Map(fields), Document::Map(merged)) = (part, merged) else {
-        return test(part, merged);
-    };
-    fields.iter().any(|(name, field)| merged.get(name).is_some_and(|result| test(field, result)))
+/// Whether `test` holds for a member's value in `state`, in `other` and in `merged`, if `state` has a write that `other`
+/// hasn't seen. A nested map is tested field by field.
+fn any_unseen_value(
+    [state, other, merged]: [&ObjectState; 3],
+    floor: Stamp,
+    test: fn(&Document, &Document, &Document) -> bool,
+) -> bool {
+    use Document::Map;
+    match [state, other, merged].map(|state| member_value(state, floor)) {
+        [Some(Map(values)), Some(Map(others)), Some(Map(results))] => {
+            let mut names = unseen_entries(state, other).filter_map(|entry| entry.slot.as_ref());
+            names.any(|name| match [&values, &others, &results].map(|fields| fields.get(name)) {
+                [Some(value), Some(other), Some(result)] => test(value, other, result),
+                _ => false,
+            })
+        }
+        [Some(value), Some(other_value), Some(result)] => {
+            has_unseen_write(state, other) && test(&value, &other_value, &result)
+        }
+        _ => false,
+    }
 }
 
 /// A counter is exempt: it ranks lowest, so it only wins by starting from a register or by being set later.
@@ -67,11 +82,19 @@ fn loses_value(part: &Document, merged: &Document) -> bool {
     loses_type(part, merged) || part.kind() == Kind::Register && part != merged
 }
 
+/// The entries of `state` that `other` hasn't seen, except for delete markers.
+fn unseen_entries<'a>(
+    state: &'a ObjectState,
+    other: &ObjectState,
+) -> impl Iterator<Item = &'a Entry> {
+    let entries = state.entries().iter();
+    entries.filter(|entry| !entry.cell.is_marker() && !other.vector().covers(entry.dot))
+}
+
 /// Whether `state` contains a write that `other` hasn't seen, ignoring delete markers.
 pub(super) fn has_unseen_write(state: &ObjectState, other: &ObjectState) -> bool {
-    let entries = state.entries().iter().filter(|entry| !entry.cell.is_marker());
-    let siblings = state.siblings().iter().map(|sibling| sibling.dot);
-    entries.map(|entry| entry.dot).chain(siblings).any(|dot| !other.vector().covers(dot))
+    unseen_entries(state, other).next().is_some()
+        || state.siblings().iter().any(|sibling| !other.vector().covers(sibling.dot))
 }
 
 /// Gives a row its bucket's conflict rule, which may differ in another cluster or after a forced recovery. Returns
@@ -107,12 +130,25 @@ pub(super) fn judge_member(
     if !is_visible(key, merged, Some(head), now) {
         return Some(hidden(row));
     }
-    let value = |state| member_value(state, head.floor);
-    let (theirs, ours, result) = (value(&row.state)?, value(current)?, value(merged)?);
-    if has_unseen_write(current, &row.state) && any_field(&ours, &result, loses_type) {
+    let states = [current, &row.state, merged];
+    if any_unseen_value(states, head.floor, |ours, _, result| loses_type(ours, result)) {
         return Some(Conflict(RescueConflict::OtherType));
     }
-    (result == ours && any_field(&theirs, &result, loses_value)).then(|| hidden(row))
+    let is_unchanged = member_value(current, head.floor) == member_value(merged, head.floor);
+    let must_stop = is_unchanged || row.source == RowSource::Foreign;
+    (must_stop && is_member_superseded(row, current, merged, head)).then(|| hidden(row))
+}
+
+/// Whether a rescued member, or any field of it, loses to the cluster's value.
+pub(super) fn is_member_superseded(
+    row: &RescuedRow,
+    current: &ObjectState,
+    merged: &ObjectState,
+    head: &Head,
+) -> bool {
+    any_unseen_value([&row.state, current, merged], head.floor, |theirs, ours, result| {
+        result == ours && loses_value(theirs, result)
+    })
 }
 
 /// Whether a rescued typed value would hide a value that it never saw. Types compete by rank and not by time.

@@ -9,7 +9,8 @@ use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::effect::Input;
 use stator_core::protocol::query::{Query, QueryId};
 use stator_core::protocol::request::{NewValue, Precedence};
-use stator_core::types::{Change, Document, Edit, Head, Update};
+use stator_core::time::Stamp;
+use stator_core::types::{Change, Document, Edit, Head, Update, member_value};
 use stator_db::RescueOutcome::{Conflict, Doubtful, Known, Merged, Superseded};
 use stator_db::{Db, DoubtfulPolicy, Expiry, RescueConflict, RescueOutcome, RescuedRow, RowSource};
 use stator_redis::Reply;
@@ -176,6 +177,44 @@ fn field_neither_hides_other_type_nor_loses_unreported() {
             assert_eq!(outcomes, [expected], "{theirs:?} over {ours:?}");
         }
     }
+}
+
+fn in_nested_map(fields: &[(&'static str, Update)]) -> Update {
+    let fields = fields.iter().map(|(name, update)| ((*name).into(), Some(update.clone())));
+    Update::Fields([("f".into(), Some(Update::Fields(fields.collect())))].into())
+}
+
+/// Checks the registers of the nested map in the cluster.
+fn assert_nested_map(pair: &Pair, expected: [(&'static str, &'static str); 2]) {
+    let state = run_now(db(&pair.cluster).get_row(member(Container::Map, "f"))).state;
+    let fields = expected.map(|(name, text)| (name.into(), Document::Register(text.into())));
+    assert_eq!(member_value(&state, Stamp::default()), Some(Document::Map(fields.into())));
+}
+
+#[test]
+fn losing_field_is_reported_although_its_neighbour_merges() {
+    let theirs = in_nested_map(&[("a", register("older")), ("b", register("new"))]);
+    let mut pair = concurrent_updates(&theirs, &in_nested_map(&[("a", register("later"))]));
+    pair.source = RowSource::Foreign;
+    assert_eq!(pair.rescue_members(Container::Map, &["f"]), [Conflict(RescueConflict::OtherValue)]);
+    pair.source = RowSource::Member;
+    assert_eq!(pair.rescue_members(Container::Map, &["f"]), [Superseded]);
+    assert_nested_map(&pair, [("a", "later"), ("b", "new")]);
+}
+
+#[test]
+fn field_changes_type_although_cluster_wrote_its_neighbour() {
+    let pair = Pair::new();
+    let update = |node: &SingleNode, fields: &[_]| {
+        node.state().millis += 1;
+        run_now(db(node).update(&head(), &in_nested_map(fields), Expiry::Never));
+    };
+    update(&pair.removed, &[("a", Update::Max(1)), ("b", register("old"))]);
+    assert_eq!(pair.rescue_members(Container::Map, &["f"]), [Merged]);
+    update(&pair.removed, &[("a", register("text"))]);
+    update(&pair.cluster, &[("b", register("new"))]);
+    assert_eq!(pair.rescue_members(Container::Map, &["f"]), [Merged]);
+    assert_nested_map(&pair, [("a", "text"), ("b", "new")]);
 }
 
 #[test]
