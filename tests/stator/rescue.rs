@@ -108,12 +108,15 @@ fn rescue_from_another_cluster_changes_no_counter_or_strong_key() {
 #[test]
 fn rescue_reports_missing_and_quarantined_stores() {
     let [(_old_dir, mut old), (_new_dir, new)] = [(); 2].map(|()| Node::standalone(&[]));
+    assert_success(&old.cli(&["put", "carts", "alice", "apple"]));
     old.stop();
     let store = old.data.join("store");
     let data = old.data.to_str().expect("a plain path");
     std::fs::create_dir(old.data.join("store.aside-1-0")).expect("it is writable");
     let output = new.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]);
     assert!(stderr(&output).contains("store.aside-1-0 is not read"), "{output:?}");
+    assert_eq!(output.status.code(), Some(1));
+    assert_eq!(new.send(&Request::get("/v1/kv/carts/alice")).body, b"apple"[..]);
     for mount_point in [&store.join("data"), &store] {
         std::fs::remove_dir_all(mount_point).expect("it exists");
         std::fs::create_dir(mount_point).expect("it is writable");

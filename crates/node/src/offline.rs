@@ -1,7 +1,7 @@
 //! Reads a stopped node's data directory without modifying it. Used to copy data that exists only on a
 //! removed node back to the cluster.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -30,7 +30,7 @@ pub struct OfflineStore {
     /// The number of objects and hints skipped so far because even their keys are unreadable.
     pub unreadable: u64,
     /// A gap in the store's log, if any. Writes in the gap are neither returned nor counted in `unreadable`.
-    gap: Option<Gap>,
+    pub gap: Option<Gap>,
     node: NodeId,
     store: Arc<dyn Store>,
     rounds: Rounds,
@@ -115,18 +115,14 @@ impl OfflineStore {
         self.ring.removed.iter().any(|node| node.to_string() == id)
     }
 
-    /// Describes the data that the node once had, but that [`Self::next_batch`] won't return.
-    pub fn warnings(&self) -> Vec<String> {
-        let gap = self.gap.iter().map(|gap| format!("{gap}; the rest is rescued"));
-        let is_unfilled =
-            self.rounds.unknown().any(|partition| self.ring.owns(self.node, partition));
-        let unfilled = is_unfilled.then(|| {
-            "the store was waiting to be filled: if it replaced one that still exists, rescue that too".to_owned()
-        });
-        let quarantined = self.data_dir.quarantined_stores().into_iter().map(|path| {
-            format!("{} is not read: to rescue it too, swap it with `store`", path.display())
-        });
-        gap.chain(unfilled).chain(quarantined).collect()
+    /// Whether the store had replaced a lost one, and was still waiting for its peers' data.
+    pub fn is_unfilled(&self) -> bool {
+        self.rounds.unknown().any(|partition| self.ring.owns(self.node, partition))
+    }
+
+    /// The directory's earlier stores, which [`Self::next_batch`] doesn't read.
+    pub fn quarantined_stores(&self) -> Vec<PathBuf> {
+        self.data_dir.quarantined_stores()
     }
 
     /// How many other members the node's own ring has removed, or `None` if its cluster wasn't fully upgraded.

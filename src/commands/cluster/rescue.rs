@@ -46,6 +46,9 @@ struct Totals {
     failed: u64,
     /// Objects and hints so damaged that even their keys are unreadable.
     unreadable: u64,
+    /// Whether a part of the directory was not read, so that its objects are in none of the counts.
+    #[serde(rename = "incomplete")]
+    is_incomplete: bool,
 }
 
 struct Rescue {
@@ -89,8 +92,14 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
     } else {
         RescueSource::Member
     };
-    for warning in node_data.warnings() {
-        anstream::eprintln!("warning: {warning}");
+    if node_data.is_unfilled() {
+        anstream::eprintln!(
+            "warning: the store was waiting to be filled: if it replaced one that still exists, rescue that too"
+        );
+    }
+    let unread = unread_data(&node_data);
+    for text in &unread {
+        anstream::eprintln!("warning: {text}");
     }
     let rescue = Rescue {
         owners: Owners::discover(&client).await?,
@@ -133,9 +142,24 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
     if !with_doubtful {
         raise_result = rescue.raise_versions(max_version).await;
     }
+    totals.is_incomplete = !unread.is_empty();
     let result = report(&totals, connection.json);
     let advice = "start all members, and run the command again";
     raise_result.map_err(|failure| failure.with_advice(advice)).and(result)
+}
+
+/// Describes each part of the directory that a rescue doesn't read, and the way out.
+fn unread_data(node_data: &OfflineStore) -> Vec<String> {
+    let gap = node_data.gap.map(|gap| {
+        format!(
+            "{gap}; the rest is rescued. Only another replica or a backup can restore those writes"
+        )
+    });
+    let quarantined = node_data.quarantined_stores().into_iter().map(|path| {
+        let path = path.display();
+        format!("{path} is not read: to rescue it next, move `store` out of the directory, and give it that name")
+    });
+    gap.into_iter().chain(quarantined).collect()
 }
 
 /// Returns `seed`, or another member if `seed` runs an earlier release.
@@ -295,6 +319,12 @@ fn report(totals: &Totals, json: bool) -> CommandResult {
         }
     }
     let lost = totals.failed + totals.unreadable;
+    if lost == 0 && totals.is_incomplete {
+        return Err(Failure::new(
+            "a part of the directory was not read, so objects may be missing",
+        )
+        .with_advice("see the warnings above"));
+    }
     if lost == 0 {
         return Ok(Exit::Success);
     }
