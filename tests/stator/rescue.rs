@@ -38,6 +38,16 @@ fn mismatched_keys(redis: &mut Redis) -> Vec<(String, String)> {
     all_keys().filter_map(read).collect()
 }
 
+fn remove_third_node(first: &Node) {
+    assert_success(&first.cli(&["cluster", "remove", "--dead", "n3"]));
+    let version =
+        version_to_commit(&assert_success(&first.cli(&["cluster", "plan"]))).expect("a plan");
+    // `version` also includes the trailing `--give-up n3`.
+    let commit = format!("cluster commit --version {version}");
+    assert_success(&first.cli(&commit.split(' ').collect::<Vec<_>>()));
+    Cluster::wait_settled(first);
+}
+
 #[test]
 fn rescue_restores_typed_objects_once_and_keeps_deletes() {
     let mut cluster = Cluster::with_founder_flags(3, &["--replicas", "1", "--partitions", "8"]);
@@ -55,13 +65,7 @@ fn rescue_restores_typed_objects_once_and_keeps_deletes() {
     cluster.nodes[2].stop();
     cluster.wait_down(0, "n3");
     let first = &cluster.nodes[0];
-    assert_success(&first.cli(&["cluster", "remove", "--dead", "n3"]));
-    let version =
-        version_to_commit(&assert_success(&first.cli(&["cluster", "plan"]))).expect("a plan");
-    // `version` also includes the trailing `--give-up n3`.
-    let commit = format!("cluster commit --version {version}");
-    assert_success(&first.cli(&commit.split(' ').collect::<Vec<_>>()));
-    Cluster::wait_settled(first);
+    remove_third_node(first);
     assert_success(&first.cli(&["verify", "--timeout", "2m"]));
     let lost_keys = mismatched_keys(&mut redis);
     for kind in 0..KINDS.len() {
@@ -87,6 +91,39 @@ fn rescue_restores_typed_objects_once_and_keeps_deletes() {
     let junk = r#"{"name":["Yg==","aw=="],"state":"AAAA","round":0}"#;
     let response = first.send(&Request::new("POST", "/v1/cluster/rescue").body(junk));
     assert_eq!(response.problem(), ("body-malformed".to_owned(), "refused".to_owned()));
+}
+
+#[test]
+fn ignored_deletes_are_named_and_hold_back_renewal() {
+    let mut cluster = Cluster::with_founder_flags(3, &["--partitions", "8"]);
+    assert_success(&cluster.nodes[2].cli(&["bucket", "set", "redis.0", "r=1", "w=1"]));
+    let mut redis = Redis::connect(&cluster.nodes[2].resp);
+    for line in ["SADD cart a b", "PEXPIREAT cart 4102444800000", "SET session v"] {
+        redis.command(line);
+    }
+    assert_eq!(cluster.converge("2m"), Ok(()));
+    cluster.nodes[..2].iter_mut().for_each(Node::kill);
+    ["n1", "n2"].into_iter().for_each(|name| cluster.wait_down(2, name));
+    for line in ["SREM cart a", "PERSIST cart", "DEL session"] {
+        assert_eq!(redis.command(line), ":1", "{line}");
+    }
+    cluster.nodes[2].stop();
+    cluster.nodes[..2].iter_mut().for_each(|node| node.start(&[]));
+    cluster.wait_down(0, "n3");
+    let (node, data) = (&cluster.nodes[0], cluster.nodes[2].data.to_str().expect("a plain path"));
+    remove_third_node(node);
+
+    let output = node.cli(&["cluster", "rescue", "--data", data]);
+    assert_success(&output);
+    let expected = [
+        "not deleted: redis.0/cart, member a:",
+        "not deleted: redis.0/session:",
+        "skipped: redis.0/cart:",
+    ];
+    assert!(expected.iter().all(|line| stderr(&output).contains(line)), "{output:?}");
+    let mut redis = Redis::connect(&node.resp);
+    assert_eq!(redis.command("PEXPIRETIME cart"), ":4102444800000");
+    assert_eq!(redis.command("GET session"), "v");
 }
 
 #[test]

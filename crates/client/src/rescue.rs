@@ -45,6 +45,9 @@ pub struct RescueRequest {
     /// Whether this is the head of a set or map of which the removed node has no member.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_empty: bool,
+    /// For the head of a set or map, whether the cluster still has a member that the removed node had removed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_ignored_removal: bool,
 }
 
 /// How a removed node's history relates to the cluster's.
@@ -76,6 +79,8 @@ pub enum RescueResponse {
     Merged,
     /// It, or a field of it, loses to a write that may never have seen it. A request without a `source` gets `known` instead.
     Superseded,
+    /// It is deleted or has expired, but the cluster keeps an earlier value. A request without a `source` gets `known` instead.
+    DeleteIgnored,
 }
 
 impl RescueRequest {
@@ -95,6 +100,7 @@ impl RescueRequest {
             cluster_round: None,
             head_expires_at: None,
             is_empty: false,
+            has_ignored_removal: false,
         }
     }
 }

@@ -17,7 +17,7 @@ use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::replica::may_have_collected;
 use stator_core::strong::{self, Condition, Revision, Write};
 use stator_core::time::{Stamp, WallTime};
-use stator_core::types::{Change, Head, Seen};
+use stator_core::types::{Change, Head, Seen, member_value};
 
 use crate::typed::{TypedObject, put, retry};
 use crate::{Db, Error};
@@ -40,6 +40,8 @@ pub struct RescuedRow {
     pub head_expires_at: Option<WallTime>,
     /// Whether this is the head of a set or map of which that node has no member.
     pub is_empty: bool,
+    /// For the head of a set or map, whether the removal of any member ended in [`RescueOutcome::DeleteIgnored`].
+    pub has_ignored_removal: bool,
 }
 
 /// How a removed node's history relates to the cluster's.
@@ -61,8 +63,11 @@ pub enum RescueOutcome {
     Known,
     /// The row loses to a write that may never have seen it. If only some fields of a nested map lose, the others are merged.
     Superseded,
-    /// The cluster may have deleted the row and since collected the tombstone, or its collection has expired there.
+    /// The cluster may have deleted the row and since collected the tombstone, or the row would prolong members that
+    /// were removed or have expired.
     Doubtful,
+    /// The row is deleted or has expired, but the cluster keeps an earlier value: a rescue applies no deletes.
+    DeleteIgnored,
     /// The cluster's total may already include the row's increments.
     MayBeCounted,
     Conflict(RescueConflict),
@@ -140,7 +145,7 @@ impl RescuedRow {
 }
 
 impl Db<'_> {
-    /// Restores a rescued row. The head of a set or map must be rescued before its members.
+    /// Restores a rescued row. A set or map is rescued in this order: removed members, the head, the other members.
     pub async fn rescue(
         &self,
         key: &ObjectKey,
@@ -151,7 +156,7 @@ impl Db<'_> {
         let is_live = verdict::is_visible(key, &row.state, None, now)
             && row.head_expires_at.is_none_or(|at| at > now);
         if !is_live && row.fence.is_none() {
-            return Ok(RescueOutcome::Known);
+            return self.check_delete(key, &row.state).await;
         }
         let round = row.comparable_round(view.ring.as_ref().map_or(0, |ring| ring.removed.len()));
         let row = &RescuedRow { round, ..row.clone() };
@@ -195,6 +200,35 @@ impl Db<'_> {
         .await
     }
 
+    /// Checks whether a row without a value would delete one in the cluster. Writes nothing.
+    async fn check_delete(
+        &self,
+        key: &ObjectKey,
+        state: &ObjectState,
+    ) -> Result<RescueOutcome, Error> {
+        let (view, now, bucket) = (self.node.view(), self.now(), key.bucket());
+        let is_strong = bucket.is_strong()
+            || bucket.redis_database().is_some_and(|database| view.is_strong_database(database));
+        // A member that has expired with its collection is reported through the head.
+        let has_value = verdict::is_visible(key, state, None, now);
+        if is_strong || has_value || view.lifecycles.generation(bucket) != key.generation() {
+            return Ok(RescueOutcome::Known);
+        }
+        let current = self.get_row(key.clone()).await?.state;
+        if !current.has_values() {
+            return Ok(RescueOutcome::Known);
+        }
+        let merged = current.clone().merge(state.clone());
+        let is_ignored = if key.is_member() {
+            let head = self.read_head(key, &current).await?;
+            verdict::is_visible(key, &current, Some(&head), now)
+                && member_value(&current, head.floor) != member_value(&merged, head.floor)
+        } else {
+            verdict::removes_value(&current, &merged, now)
+        };
+        Ok(if is_ignored { RescueOutcome::DeleteIgnored } else { RescueOutcome::Known })
+    }
+
     async fn merge_row(
         &self,
         key: &ObjectKey,
@@ -220,7 +254,8 @@ impl Db<'_> {
         let (now, merged) = (self.now(), current.clone().merge(row.state.clone()));
         let may_skip = policy == DoubtfulPolicy::Skip;
         let is_skipped = may_skip
-            && (row.may_be_collected(round) || verdict::revives_members(&current, &merged, now));
+            && (row.may_be_collected(round)
+                || verdict::prolongs_dead_members(row, &current, &merged, now));
         let (mut head_stamps, mut outcome) = (None, RescueOutcome::Merged);
         if key.is_member() {
             let head = self.read_head(key, &merged).await?;

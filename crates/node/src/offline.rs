@@ -13,6 +13,7 @@ use stator_core::object::{ObjectKey, ObjectState, StrongState};
 use stator_core::protocol::store::{KeyRange, Keyspace, ScanItem, Store, StoreError};
 use stator_core::replica::{Rounds, StoreKey, decode_record};
 use stator_core::ring::Ring;
+use stator_core::time::Stamp;
 use stator_core::types::{Head, member_value};
 use stator_store::{DiskEngine, DiskSettings, Gap, OpenedStore};
 
@@ -43,11 +44,29 @@ pub struct OfflineStore {
     data_dir: DataDir,
 }
 
-/// One pass over objects or hints. Members get separate passes, since their heads must come first.
+/// One pass over objects or hints.
 struct Scan {
     keyspace: Keyspace,
     range: KeyRange,
-    is_member_pass: bool,
+    pass: Pass,
+}
+
+/// The kinds of rows, in the order of their rescue: a head's outcome depends on its removals, and a member's on its head.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    RemovedMembers,
+    Heads,
+    Members,
+}
+
+impl Pass {
+    fn of(object: &OfflineObject) -> Self {
+        match &object.state {
+            _ if !object.key.is_member() => Self::Heads,
+            Ok(state) if member_value(state, Stamp::default()).is_none() => Self::RemovedMembers,
+            _ => Self::Members,
+        }
+    }
 }
 
 /// An object, or a member of a set or map, read from a stopped node.
@@ -84,11 +103,11 @@ impl OfflineStore {
         let store_error = |source| StartError::Store { path: data_dir.store(), source };
         rounds.load(|_| true, &*store).map_err(store_error)?;
         let name = identity.default_name(false);
-        let scans = [true, false].into_iter().flat_map(|is_member_pass| {
-            let scan =
-                |keyspace| Scan { keyspace, range: range_from(Bytes::new()), is_member_pass };
-            [Keyspace::Hints, Keyspace::Objects].map(scan)
-        });
+        let scans =
+            [Pass::Members, Pass::Heads, Pass::RemovedMembers].into_iter().flat_map(|pass| {
+                let scan = |keyspace| Scan { keyspace, range: range_from(Bytes::new()), pass };
+                [Keyspace::Hints, Keyspace::Objects].map(scan)
+            });
         Ok(Self {
             name,
             cluster: ring.cluster,
@@ -131,25 +150,27 @@ impl OfflineStore {
         self.all_upgraded.then(|| removed.count())
     }
 
-    /// Returns the next objects, or an empty batch at the end. Members come in later batches than their
-    /// heads. Rows without a readable key are only counted, and those of dropped buckets are skipped.
+    /// Returns the next objects, or an empty batch at the end. Removed members come in earlier batches than their
+    /// heads, and other members in later ones. Rows without a readable key are only counted, and those of dropped buckets are skipped.
     pub fn next_batch(&mut self) -> Result<Vec<OfflineObject>, StoreError> {
-        while let Some(Scan { keyspace, range, is_member_pass }) = self.scans.pop() {
+        while let Some(Scan { keyspace, range, pass }) = self.scans.pop() {
             let rows = self.store.scan(keyspace, &range, SCAN_BATCH_SIZE)?;
             let Some(last) = rows.last() else { continue };
             let range = range_from([&last.key[..], &[0]].concat().into());
-            self.scans.push(Scan { keyspace, range, is_member_pass });
+            self.scans.push(Scan { keyspace, range, pass });
             let mut objects = Vec::new();
             for row in rows {
                 match self.decode_row(keyspace, row) {
-                    Some((object, _)) if object.key.is_member() != is_member_pass => {}
+                    Some((object, _)) if Pass::of(&object) != pass => {}
                     Some((object, _)) if self.lifecycles.is_dropped(&object.key) => {}
                     Some((object, owner)) => {
-                        let head = is_member_pass.then(|| self.head(&object.key, owner)).flatten();
-                        let is_empty = !is_member_pass && self.is_empty_collection(&object)?;
+                        let head = (pass == Pass::Members)
+                            .then(|| self.head(&object.key, owner))
+                            .flatten();
+                        let is_empty = pass == Pass::Heads && self.is_empty_collection(&object)?;
                         objects.push(OfflineObject { head, is_empty, ..object });
                     }
-                    None => self.unreadable += u64::from(!is_member_pass),
+                    None => self.unreadable += u64::from(pass == Pass::Heads),
                 }
             }
             if !objects.is_empty() {

@@ -1,6 +1,6 @@
 //! `stator cluster rescue`: sends a removed node's rows to a member, which decides about each (`Db::rescue`).
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
 use futures_util::{StreamExt, stream};
@@ -41,6 +41,8 @@ struct Totals {
     known: u64,
     /// Those of the known rows that lose to a write that may never have seen them.
     superseded: u64,
+    /// Those of the known rows that the node had deleted, but the cluster keeps.
+    not_deleted: u64,
     /// Rows that were skipped because the cluster may have deleted them after the node's removal.
     doubtful: u64,
     failed: u64,
@@ -59,6 +61,8 @@ struct Rescue {
     with_doubtful: bool,
     /// How often each bucket was dropped.
     drops: Mutex<HashMap<BucketName, u64>>,
+    /// The sets and maps that keep, or may keep, a member that the node had removed.
+    heads_with_removals: HashSet<ObjectKey>,
     bytes_in_flight: Semaphore,
 }
 
@@ -101,13 +105,14 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
     for text in &unread {
         anstream::eprintln!("warning: {text}");
     }
-    let rescue = Rescue {
+    let mut rescue = Rescue {
         owners: Owners::discover(&client).await?,
         client,
         source,
         removals: node_data.removals(),
         with_doubtful,
         drops: Mutex::default(),
+        heads_with_removals: HashSet::new(),
         bytes_in_flight: Semaphore::new(MAX_BYTES_IN_FLIGHT),
     };
     let (mut totals, mut max_version) = (Totals::default(), None);
@@ -125,15 +130,20 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
             raise_result = rescue.raise_versions(highest).await;
         }
         max_version = max_version.max(highest);
-        let mut results = stream::iter(batch)
+        let results: Vec<_> = stream::iter(batch)
             .map(async |object| match &raise_result {
                 Err(failure) if object.key.bucket().is_strong() => {
                     (Err(failure.cause().to_owned()), object.key)
                 }
                 _ => (rescue.send(&object).await, object.key),
             })
-            .buffer_unordered(CONCURRENCY);
-        while let Some((result, key)) = results.next().await {
+            .buffer_unordered(CONCURRENCY)
+            .collect()
+            .await;
+        for (result, key) in results {
+            if key.is_member() && matches!(result, Ok(RescueResponse::DeleteIgnored) | Err(_)) {
+                rescue.heads_with_removals.insert(key.head());
+            }
             totals.record(&key, &result);
         }
     }
@@ -208,7 +218,11 @@ impl Rescue {
             Ok(state) => state,
             Err(reason) => return self.fail_unless_dropped(key, reason.clone()).await,
         };
-        if fence.is_none() && !has_value(key, state, head.as_ref()) {
+        // A member that was deleted with its whole collection, or a strong key's tombstone.
+        if fence.is_none()
+            && (head.is_some() || key.bucket().is_strong())
+            && !has_value(key, state, head.as_ref())
+        {
             return Ok(RescueResponse::Known);
         }
         let bytes = state.encode().len();
@@ -227,6 +241,7 @@ impl Rescue {
         request.removals = self.removals;
         request.fence = *fence;
         request.is_empty = object.is_empty;
+        request.has_ignored_removal = self.heads_with_removals.contains(key);
         request.head_expires_at =
             head.as_ref().and_then(|head| head.expires_at).map(WallTime::as_millis);
         if key.bucket().is_strong() && !self.with_doubtful {
@@ -269,7 +284,7 @@ impl Rescue {
 }
 
 impl Totals {
-    /// Counts a row, and names it if it wasn't restored although the cluster may lack it.
+    /// Counts a row, and names it if the cluster may still differ from it.
     fn record(&mut self, key: &ObjectKey, result: &Result<RescueResponse, String>) {
         self.looked_at += 1;
         let (count, label, reason) = match result {
@@ -279,7 +294,15 @@ impl Totals {
                 self.known += 1;
                 (&mut self.superseded, "superseded", "it loses to a write in the cluster")
             }
-            Ok(_) => (&mut self.doubtful, "skipped", "the cluster may have deleted it since"),
+            Ok(RescueResponse::DeleteIgnored) => {
+                self.known += 1;
+                (
+                    &mut self.not_deleted,
+                    "not deleted",
+                    "the cluster keeps a value that is gone on the node",
+                )
+            }
+            Ok(_) => (&mut self.doubtful, "skipped", "it may bring back deleted data"),
             Err(reason) => (&mut self.failed, "failed", reason.as_str()),
         };
         *count += 1;
@@ -310,10 +333,17 @@ fn report(totals: &Totals, json: bool) -> CommandResult {
                 totals.superseded
             ))?;
         }
+        if totals.not_deleted > 0 {
+            output::line(&format!(
+                "not deleted: {} of the known. They were deleted or have expired on the node, but a \
+                 rescue applies no deletes. Check them by hand",
+                totals.not_deleted
+            ))?;
+        }
         if totals.doubtful > 0 {
             output::line(&format!(
-                "skipped: {}. The cluster has no record of them, and may have deleted them since \
-                 the node was removed. To restore them as well, add --with-doubtful",
+                "skipped: {}. The cluster may have deleted them since the node was removed, or they \
+                 would prolong removed members. To restore them as well, add --with-doubtful",
                 totals.doubtful
             ))?;
         }

@@ -246,10 +246,35 @@ fn keeps_removed_members(current: &ObjectState, merged: &ObjectState, now: WallT
         && result.container(now).is_some_and(|container| was_emptied(merged, container))
 }
 
-/// Whether a renewal would bring back the members of an expired collection, even those that the node had removed.
-pub(super) fn revives_members(current: &ObjectState, merged: &ObjectState, now: WallTime) -> bool {
+/// Whether a renewal would prolong members that have expired in the cluster, or that the node had removed.
+pub(super) fn prolongs_dead_members(
+    row: &RescuedRow,
+    current: &ObjectState,
+    merged: &ObjectState,
+    now: WallTime,
+) -> bool {
     let (ours, result) = (Head::from_state(current), Head::from_state(merged));
-    ours.has_expired(now) && has_same_members(&ours, &result) && result.container(now).is_some()
+    let is_prolonged =
+        ours.expires_at.is_some_and(|at| result.expires_at.is_none_or(|renewed| renewed > at));
+    // A node with a ring of its own may have collected the tombstones of its removals.
+    let may_have_removals = row.has_ignored_removal || row.source == RowSource::Diverged;
+    is_prolonged
+        && (ours.has_expired(now) || may_have_removals)
+        && has_same_members(&ours, &result)
+        && result.container(now).is_some()
+}
+
+/// Whether readers of an object's own row would lose a value by the merge.
+pub(super) fn removes_value(current: &ObjectState, merged: &ObjectState, now: WallTime) -> bool {
+    let (ours, result) = (Head::from_state(current), Head::from_state(merged));
+    let is_kept = |sibling: &Sibling| {
+        result.independent_siblings(merged).any(|other| other.dot == sibling.dot)
+    };
+    let mut values = ours.independent_siblings(current).filter(|value| value.live(now).is_some());
+    !values.all(is_kept)
+        || ours.live(now).is_some()
+            && (ours.live(now) != result.live(now)
+                || ours.container(now).is_some() && ours.floor != result.floor)
 }
 
 fn has_same_members(head: &Head, other: &Head) -> bool {

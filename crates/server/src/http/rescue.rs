@@ -30,7 +30,7 @@ struct ParsedRequest {
     key: ObjectKey,
     row: RescuedRow,
     policy: DoubtfulPolicy,
-    /// Earlier releases send no source, and can't parse [`RescueResponse::Superseded`].
+    /// Earlier releases send no source, and can't parse the newer responses.
     has_source: bool,
 }
 
@@ -59,7 +59,10 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
     let db = api.db(DbOptions { timeout: Some(Deadline::MAX_TIMEOUT), ..DbOptions::default() });
     let response = match db.rescue(&key, &row, policy).await.map_err(Problem::from_write)? {
         RescueOutcome::Superseded if has_source => RescueResponse::Superseded,
-        RescueOutcome::Known | RescueOutcome::Superseded => RescueResponse::Known,
+        RescueOutcome::DeleteIgnored if has_source => RescueResponse::DeleteIgnored,
+        RescueOutcome::Known | RescueOutcome::Superseded | RescueOutcome::DeleteIgnored => {
+            RescueResponse::Known
+        }
         RescueOutcome::Doubtful => RescueResponse::Doubtful,
         RescueOutcome::MayBeCounted => RescueResponse::MayBeCounted,
         RescueOutcome::Merged => RescueResponse::Merged,
@@ -93,6 +96,7 @@ fn parse(body: Bytes) -> Result<ParsedRequest, Box<dyn std::error::Error>> {
         cluster_round: request.cluster_round.map(CollectRound),
         head_expires_at: request.head_expires_at.map(WallTime::from_millis),
         is_empty: request.is_empty,
+        has_ignored_removal: request.has_ignored_removal,
     };
     let policy = if request.with_doubtful { DoubtfulPolicy::Merge } else { DoubtfulPolicy::Skip };
     Ok(ParsedRequest { key, row, policy, has_source: request.source.is_some() })

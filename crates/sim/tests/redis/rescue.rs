@@ -11,7 +11,7 @@ use stator_core::protocol::query::{Query, QueryId};
 use stator_core::protocol::request::{NewValue, Precedence};
 use stator_core::time::Stamp;
 use stator_core::types::{Change, Document, Edit, Head, Update, member_value};
-use stator_db::RescueOutcome::{Conflict, Doubtful, Known, Merged, Superseded};
+use stator_db::RescueOutcome::{Conflict, DeleteIgnored, Doubtful, Known, Merged, Superseded};
 use stator_db::{Db, DoubtfulPolicy, Expiry, RescueConflict, RescueOutcome, RescuedRow, RowSource};
 use stator_redis::Reply;
 
@@ -376,6 +376,48 @@ fn only_renewal_of_live_collection_prolongs_its_members() {
                 pair.cluster.command(0, "SISMEMBER k old"),
                 Reply::Integer(is_renewed.into())
             );
+        }
+    }
+}
+
+#[test]
+fn renewal_prolongs_no_member_that_node_had_removed() {
+    for (source, renewal) in
+        [(RowSource::Member, "PERSIST k"), (RowSource::Diverged, "EXPIRE k 99")]
+    {
+        let pair = Pair { source, ..Pair::new() };
+        let (removed, is_member) = (member(Container::Set, "a"), source == RowSource::Member);
+        send(&pair.removed, &["SADD k a b", "EXPIRE k 10"]);
+        pair.rescue_members(Container::Set, &["a", "b"]);
+        send(&pair.removed, &["SREM k a", renewal]);
+        assert_eq!(pair.rescue(&removed, DoubtfulPolicy::Skip), DeleteIgnored);
+        let row = RescuedRow { has_ignored_removal: is_member, ..pair.row(&head()) };
+        assert_eq!(pair.rescue_row(&head(), &row), Doubtful);
+        assert_eq!(pair.cluster.command(0, "TTL k"), Reply::Integer(10));
+
+        send(&pair.cluster, &["SREM k a"]);
+        assert_eq!(pair.rescue(&removed, DoubtfulPolicy::Skip), Known);
+        let policy = if is_member { DoubtfulPolicy::Skip } else { DoubtfulPolicy::Merge };
+        assert_eq!(pair.rescue(&head(), policy), Merged);
+    }
+}
+
+#[test]
+fn delete_is_reported_while_cluster_has_the_deleted_value() {
+    for write in ["SET k v", "INCR k", "SADD k a"] {
+        for delete in ["DEL k", "PEXPIRE k 5"] {
+            let pair = Pair::new();
+            send(&pair.removed, &[write]);
+            pair.rescue_members(Container::Set, &["a"]);
+            send(&pair.removed, &[delete]);
+            pair.cluster.state().millis += 100;
+            let rescue = || pair.rescue(&head(), DoubtfulPolicy::Merge);
+            assert_eq!(rescue(), DeleteIgnored, "{write}, {delete}");
+            assert_eq!(pair.cluster.command(0, "EXISTS k"), Reply::Integer(1));
+            for line in ["DEL k", "SET k later"] {
+                send(&pair.cluster, &[line]);
+                assert_eq!(rescue(), Known, "{write}, {delete}, {line}");
+            }
         }
     }
 }
