@@ -103,7 +103,8 @@ fn ignored_deletes_are_named_and_hold_back_renewal() {
     }
     assert_eq!(cluster.converge("2m"), Ok(()));
     cluster.nodes[..2].iter_mut().for_each(Node::kill);
-    ["n1", "n2"].into_iter().for_each(|name| cluster.wait_down(2, name));
+    cluster.wait_down(2, "n1");
+    cluster.wait_down(2, "n2");
     for line in ["SREM cart a", "PERSIST cart", "DEL session"] {
         assert_eq!(redis.command(line), ":1", "{line}");
     }

@@ -16,6 +16,7 @@ use crate::transport::Client;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
+#[allow(clippy::struct_excessive_bools, reason = "they are independent fields of the JSON body")]
 pub struct RescueRequest {
     /// The two parts of the row's stored name, in base64.
     pub name: [String; 2],
@@ -48,6 +49,9 @@ pub struct RescueRequest {
     /// For the head of a set or map, whether the cluster still has a member that the removed node had removed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_ignored_removal: bool,
+    /// Merges nothing, and only checks whether the outcome would be [`RescueResponse::DeleteIgnored`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub check_delete: bool,
 }
 
 /// How a removed node's history relates to the cluster's.
@@ -79,7 +83,7 @@ pub enum RescueResponse {
     Merged,
     /// It, or a field of it, loses to a write that may never have seen it. A request without a `source` gets `known` instead.
     Superseded,
-    /// It is deleted or has expired, but the cluster keeps an earlier value. A request without a `source` gets `known` instead.
+    /// It has a delete or an expiry that a rescue doesn't apply. A request without a `source` gets `known` instead.
     DeleteIgnored,
 }
 
@@ -101,6 +105,7 @@ impl RescueRequest {
             head_expires_at: None,
             is_empty: false,
             has_ignored_removal: false,
+            check_delete: false,
         }
     }
 }

@@ -40,7 +40,7 @@ pub struct RescuedRow {
     pub head_expires_at: Option<WallTime>,
     /// Whether this is the head of a set or map of which that node has no member.
     pub is_empty: bool,
-    /// For the head of a set or map, whether the removal of any member ended in [`RescueOutcome::DeleteIgnored`].
+    /// For the head of a set or map, whether [`Db::check_delete`] has found a removal in any member.
     pub has_ignored_removal: bool,
 }
 
@@ -66,7 +66,7 @@ pub enum RescueOutcome {
     /// The cluster may have deleted the row and since collected the tombstone, or the row would prolong members that
     /// were removed or have expired.
     Doubtful,
-    /// The row is deleted or has expired, but the cluster keeps an earlier value: a rescue applies no deletes.
+    /// The row, or a part of it, is deleted or has expired, but the cluster keeps an earlier value: a rescue applies no deletes.
     DeleteIgnored,
     /// The cluster's total may already include the row's increments.
     MayBeCounted,
@@ -145,7 +145,7 @@ impl RescuedRow {
 }
 
 impl Db<'_> {
-    /// Restores a rescued row. A set or map is rescued in this order: removed members, the head, the other members.
+    /// Restores a rescued row. The head of a set or map must be rescued before its members.
     pub async fn rescue(
         &self,
         key: &ObjectKey,
@@ -153,10 +153,12 @@ impl Db<'_> {
         policy: DoubtfulPolicy,
     ) -> Result<RescueOutcome, Error> {
         let (view, now) = (self.node.view(), self.now());
-        let is_live = verdict::is_visible(key, &row.state, None, now)
-            && row.head_expires_at.is_none_or(|at| at > now);
-        if !is_live && row.fence.is_none() {
+        if !verdict::is_visible(key, &row.state, None, now) && row.fence.is_none() {
             return self.check_delete(key, &row.state).await;
+        }
+        // A member that has expired with its collection is reported through the head.
+        if row.head_expires_at.is_some_and(|at| at <= now) {
+            return Ok(RescueOutcome::Known);
         }
         let round = row.comparable_round(view.ring.as_ref().map_or(0, |ring| ring.removed.len()));
         let row = &RescuedRow { round, ..row.clone() };
@@ -200,31 +202,49 @@ impl Db<'_> {
         .await
     }
 
-    /// Checks whether a row without a value would delete one in the cluster. Writes nothing.
-    async fn check_delete(
+    /// Checks whether a row has a delete that the cluster lacks and a rescue wouldn't apply. Writes nothing.
+    pub async fn check_delete(
         &self,
         key: &ObjectKey,
         state: &ObjectState,
     ) -> Result<RescueOutcome, Error> {
-        let (view, now, bucket) = (self.node.view(), self.now(), key.bucket());
+        let (view, bucket) = (self.node.view(), key.bucket());
         let is_strong = bucket.is_strong()
             || bucket.redis_database().is_some_and(|database| view.is_strong_database(database));
-        // A member that has expired with its collection is reported through the head.
-        let has_value = verdict::is_visible(key, state, None, now);
-        if is_strong || has_value || view.lifecycles.generation(bucket) != key.generation() {
+        if is_strong || view.lifecycles.generation(bucket) != key.generation() {
             return Ok(RescueOutcome::Known);
         }
-        let current = self.get_row(key.clone()).await?.state;
-        if !current.has_values() {
+        let reply = self.get_row(key.clone()).await?;
+        // A new write is merged together with the removals in its row.
+        if verdict::is_visible(key, state, None, self.now())
+            && verdict::has_unseen_write(state, &reply.state)
+        {
             return Ok(RescueOutcome::Known);
         }
+        self.judge_unmerged(key, state, reply).await
+    }
+
+    /// The outcome for a row that has nothing to restore: whether merging it would remove anything from the cluster's row.
+    async fn judge_unmerged(
+        &self,
+        key: &ObjectKey,
+        state: &ObjectState,
+        reply: GetResponse,
+    ) -> Result<RescueOutcome, Error> {
+        let (now, current) = (self.now(), &reply.state);
         let merged = current.clone().merge(state.clone());
-        let is_ignored = if key.is_member() {
-            let head = self.read_head(key, &current).await?;
-            verdict::is_visible(key, &current, Some(&head), now)
-                && member_value(&current, head.floor) != member_value(&merged, head.floor)
+        let is_ignored = if merged == *current || !current.has_values() {
+            false
+        } else if key.is_member() {
+            let head = self.read_head(key, current).await?;
+            verdict::is_visible(key, current, Some(&head), now)
+                && member_value(current, head.floor) != member_value(&merged, head.floor)
+        } else if verdict::removes_value(current, &merged, now) {
+            true
+        } else if let Some(floor) = verdict::raised_floor(current, &merged, now) {
+            TypedObject::new(self, key, reply).has_member_up_to(floor).await?
         } else {
-            verdict::removes_value(&current, &merged, now)
+            false
         };
         Ok(if is_ignored { RescueOutcome::DeleteIgnored } else { RescueOutcome::Known })
     }
@@ -236,15 +256,15 @@ impl Db<'_> {
         policy: DoubtfulPolicy,
         min_round: CollectRound,
     ) -> Result<RescueOutcome, Error> {
-        let GetResponse { state: current, round, generation, .. } =
-            self.get_row(key.clone()).await?;
-        let round = round.max(min_round);
+        let reply = self.get_row(key.clone()).await?;
+        let (current, round, generation) =
+            (&reply.state, reply.round.max(min_round), reply.generation);
         // The row's bucket was dropped meanwhile.
         if generation.is_some_and(|current| current != key.generation()) {
             return Ok(RescueOutcome::Known);
         }
-        if !verdict::has_unseen_write(&row.state, &current) {
-            return Ok(RescueOutcome::Known);
+        if !verdict::has_unseen_write(&row.state, current) {
+            return self.judge_unmerged(key, &row.state, reply).await;
         }
         let rule = self.node.view().bucket(key.bucket()).fixed.conflicts.max(current.rule());
         let Some(state) = verdict::with_rule(&row.state, rule) else {
@@ -255,22 +275,24 @@ impl Db<'_> {
         let may_skip = policy == DoubtfulPolicy::Skip;
         let is_skipped = may_skip
             && (row.may_be_collected(round)
-                || verdict::prolongs_dead_members(row, &current, &merged, now));
+                || verdict::prolongs_dead_members(row, current, &merged, now));
         let (mut head_stamps, mut outcome) = (None, RescueOutcome::Merged);
         if key.is_member() {
             let head = self.read_head(key, &merged).await?;
-            if let Some(outcome) = verdict::judge_member(key, row, &current, &merged, &head, now) {
+            if let Some(outcome) = verdict::judge_member(key, row, current, &merged, &head, now) {
                 // Its head may have been skipped too.
                 let is_skipped = is_skipped || may_skip && head.has_expired(now);
                 return Ok(if is_skipped { RescueOutcome::Doubtful } else { outcome });
             }
-            if verdict::is_member_superseded(row, &current, &merged, &head) {
+            if verdict::is_member_superseded(row, current, &merged, &head) {
                 outcome = RescueOutcome::Superseded;
             }
             head_stamps = Some((head.floor, Stamp::default()));
-        } else if let Some(outcome) = verdict::judge_head(row, &current, &merged, now) {
+        } else if row.is_empty && verdict::acts_as_delete(&row.state, current, now) {
+            return self.judge_unmerged(key, &row.state, reply).await;
+        } else if let Some(outcome) = verdict::judge_head(row, current, &merged, now) {
             return Ok(outcome);
-        } else if verdict::hides_other_type(&row.state, &current, &merged, now)
+        } else if verdict::hides_other_type(&row.state, current, &merged, now)
             && !TypedObject::read(self, key).await?.is_empty_collection().await?
         {
             return Ok(RescueOutcome::Conflict(RescueConflict::OtherType));
@@ -278,7 +300,7 @@ impl Db<'_> {
             // They would delete the plain values together with the typed one.
             return Ok(RescueOutcome::Conflict(RescueConflict::OldMembers));
         }
-        if verdict::may_count_twice(row, &current, &merged, round) {
+        if verdict::may_count_twice(row, current, &merged, round) {
             return Ok(RescueOutcome::MayBeCounted);
         }
         if is_skipped {

@@ -18,6 +18,7 @@ use stator_core::protocol::request::{
     GetResponse, ListEntry, ListPage, ListPosition, ListRequest, MemberListing, RequestError,
 };
 use stator_core::quorum::{Level, QuorumSettings};
+use stator_core::time::Stamp;
 use stator_core::types::{
     Document, Head, Kind, Positions, Rank, Score, ScoreRange, TypeError, member_value,
 };
@@ -258,6 +259,25 @@ impl<'a> TypedObject<'a> {
             if count >= threshold || after.is_none() {
                 let is_deleted = may_be_partial && Box::pin(self.is_deleted_since()).await?;
                 return Ok((!is_deleted).then_some(count));
+            }
+        }
+    }
+
+    /// Whether a delete that raised the floor to this stamp would remove any member.
+    pub(crate) async fn has_member_up_to(&self, floor: Stamp) -> Result<bool, Error> {
+        let Some(container) = self.head.container(self.db.now()) else { return Ok(false) };
+        let head = Head { floor, ..self.head.clone() };
+        let (after_delete, mut after) = (Self { head, reply: self.reply.clone(), ..*self }, None);
+        loop {
+            let scope = self.db.budget.scope();
+            let page = self.list_rows(&self.db.with_budget(&scope), after, PAGE_SIZE).await?;
+            let is_removed = page.entries.iter().any(|row| {
+                self.decode_member(row, container).is_some()
+                    && after_delete.decode_member(row, container).is_none()
+            });
+            after = page.next;
+            if is_removed || after.is_none() {
+                return Ok(is_removed);
             }
         }
     }

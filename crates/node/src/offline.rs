@@ -1,6 +1,7 @@
 //! Reads a stopped node's data directory without modifying it. Used to copy data that exists only on a
 //! removed node back to the cluster.
 
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -14,6 +15,7 @@ use stator_core::protocol::store::{KeyRange, Keyspace, ScanItem, Store, StoreErr
 use stator_core::replica::{Rounds, StoreKey, decode_record};
 use stator_core::ring::Ring;
 use stator_core::time::Stamp;
+use stator_core::token::Token;
 use stator_core::types::{Head, member_value};
 use stator_store::{DiskEngine, DiskSettings, Gap, OpenedStore};
 
@@ -23,6 +25,8 @@ use crate::owner::open_claimed;
 
 /// The number of rows per scan.
 const SCAN_BATCH_SIZE: usize = 64;
+/// How often the ring is halved to find the edges of a damaged block. The rows within one such part of an edge are skipped too.
+const MAX_BISECT_DEPTH: u32 = 16;
 
 /// A stopped node's objects, and the hints that it stored for other nodes.
 pub struct OfflineStore {
@@ -32,6 +36,8 @@ pub struct OfflineStore {
     pub unreadable: u64,
     /// A gap in the store's log, if any. Writes in the gap are neither returned nor counted in `unreadable`.
     pub gap: Option<Gap>,
+    /// Why a range of rows was skipped, if any has been so far. They are not counted in `unreadable` either.
+    pub damage: Option<String>,
     node: NodeId,
     store: Arc<dyn Store>,
     rounds: Rounds,
@@ -44,28 +50,55 @@ pub struct OfflineStore {
     data_dir: DataDir,
 }
 
-/// One pass over objects or hints.
+/// A part of one pass over objects or hints.
+#[derive(Clone)]
 struct Scan {
     keyspace: Keyspace,
-    range: KeyRange,
     pass: Pass,
+    tokens: RangeInclusive<u128>,
+    /// The lowest key that has not been returned yet.
+    from: Bytes,
 }
 
 /// The kinds of rows, in the order of their rescue: a head's outcome depends on its removals, and a member's on its head.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pass {
-    RemovedMembers,
+    Removals,
     Heads,
     Members,
 }
 
 impl Pass {
-    fn of(object: &OfflineObject) -> Self {
-        match &object.state {
-            _ if !object.key.is_member() => Self::Heads,
-            Ok(state) if member_value(state, Stamp::default()).is_none() => Self::RemovedMembers,
-            _ => Self::Members,
+    fn includes(self, object: &OfflineObject) -> bool {
+        let may_have_removal = |state: &ObjectState| {
+            member_value(state, Stamp::default())
+                .is_none_or(|value| value.kind().container().is_some())
+        };
+        match self {
+            Self::Removals => {
+                object.key.is_member() && object.state.as_ref().is_ok_and(may_have_removal)
+            }
+            Self::Heads => !object.key.is_member(),
+            Self::Members => object.key.is_member(),
         }
+    }
+}
+
+impl Scan {
+    fn range(&self) -> KeyRange {
+        // Hints are sorted by token too.
+        let range =
+            StoreKey::range(Token::new(*self.tokens.start()), Token::new(*self.tokens.end()));
+        KeyRange { from: range.from.max(self.from.clone()), to: range.to }
+    }
+
+    /// The upper and the lower half, unless the range is too narrow to divide.
+    fn bisect(&self) -> Option<[Self; 2]> {
+        let (first, last) = (*self.tokens.start(), *self.tokens.end());
+        let middle = first + (last - first) / 2;
+        let half = |tokens| Self { tokens, ..self.clone() };
+        (last - first > u128::MAX >> MAX_BISECT_DEPTH)
+            .then(|| [middle + 1..=last, first..=middle].map(half))
     }
 }
 
@@ -103,16 +136,17 @@ impl OfflineStore {
         let store_error = |source| StartError::Store { path: data_dir.store(), source };
         rounds.load(|_| true, &*store).map_err(store_error)?;
         let name = identity.default_name(false);
-        let scans =
-            [Pass::Members, Pass::Heads, Pass::RemovedMembers].into_iter().flat_map(|pass| {
-                let scan = |keyspace| Scan { keyspace, range: range_from(Bytes::new()), pass };
-                [Keyspace::Hints, Keyspace::Objects].map(scan)
-            });
+        let scans = [Pass::Members, Pass::Heads, Pass::Removals].into_iter().flat_map(|pass| {
+            let scan =
+                |keyspace| Scan { keyspace, pass, tokens: 0..=u128::MAX, from: Bytes::new() };
+            [Keyspace::Hints, Keyspace::Objects].map(scan)
+        });
         Ok(Self {
             name,
             cluster: ring.cluster,
             unreadable: 0,
             gap,
+            damage: None,
             node: identity.node,
             store,
             rounds,
@@ -150,26 +184,40 @@ impl OfflineStore {
         self.all_upgraded.then(|| removed.count())
     }
 
-    /// Returns the next objects, or an empty batch at the end. Removed members come in earlier batches than their
-    /// heads, and other members in later ones. Rows without a readable key are only counted, and those of dropped buckets are skipped.
+    /// Returns the next members that are removed, or are nested sets or maps, from which something may have been removed. The
+    /// last batch is empty. [`Self::next_batch`] returns them again, and ends this pass.
+    pub fn next_removals(&mut self) -> Result<Vec<OfflineObject>, StoreError> {
+        self.read(|pass| pass == Pass::Removals)
+    }
+
+    /// Returns the next objects, or an empty batch at the end. Members come in later batches than their
+    /// heads. Rows without a readable key are only counted, and those of dropped buckets are skipped.
     pub fn next_batch(&mut self) -> Result<Vec<OfflineObject>, StoreError> {
-        while let Some(Scan { keyspace, range, pass }) = self.scans.pop() {
-            let rows = self.store.scan(keyspace, &range, SCAN_BATCH_SIZE)?;
+        self.scans.retain(|scan| scan.pass != Pass::Removals);
+        self.read(|_| true)
+    }
+
+    fn read(&mut self, is_wanted: fn(Pass) -> bool) -> Result<Vec<OfflineObject>, StoreError> {
+        while let Some(scan) = self.scans.pop_if(|scan| is_wanted(scan.pass)) {
+            let Scan { keyspace, pass, .. } = scan;
+            let rows = match self.store.scan(keyspace, &scan.range(), SCAN_BATCH_SIZE) {
+                Err(StoreError::Damaged(reason)) => {
+                    match scan.bisect() {
+                        Some(halves) => self.scans.extend(halves),
+                        None => self.damage = Some(reason),
+                    }
+                    continue;
+                }
+                result => result?,
+            };
             let Some(last) = rows.last() else { continue };
-            let range = range_from([&last.key[..], &[0]].concat().into());
-            self.scans.push(Scan { keyspace, range, pass });
+            self.scans.push(Scan { from: [&last.key[..], &[0]].concat().into(), ..scan });
             let mut objects = Vec::new();
             for row in rows {
                 match self.decode_row(keyspace, row) {
-                    Some((object, _)) if Pass::of(&object) != pass => {}
+                    Some((object, _)) if !pass.includes(&object) => {}
                     Some((object, _)) if self.lifecycles.is_dropped(&object.key) => {}
-                    Some((object, owner)) => {
-                        let head = (pass == Pass::Members)
-                            .then(|| self.head(&object.key, owner))
-                            .flatten();
-                        let is_empty = pass == Pass::Heads && self.is_empty_collection(&object)?;
-                        objects.push(OfflineObject { head, is_empty, ..object });
-                    }
+                    Some((object, owner)) => objects.push(self.with_context(object, owner)),
                     None => self.unreadable += u64::from(pass == Pass::Heads),
                 }
             }
@@ -178,6 +226,17 @@ impl OfflineStore {
             }
         }
         Ok(Vec::new())
+    }
+
+    /// Adds a member's head, or whether a head has members.
+    fn with_context(&self, object: OfflineObject, owner: Option<NodeId>) -> OfflineObject {
+        if object.key.is_member() {
+            return OfflineObject { head: self.head(&object.key, owner), ..object };
+        }
+        match self.is_empty_collection(&object) {
+            Ok(is_empty) => OfflineObject { is_empty, ..object },
+            Err(error) => OfflineObject { state: Err(error.to_string()), ..object },
+        }
     }
 
     /// Whether this is a head without a live member among the node's objects and hints.
@@ -193,7 +252,6 @@ impl OfflineStore {
         };
         let (first, last) = object.key.token().member_range();
         for keyspace in [Keyspace::Objects, Keyspace::Hints] {
-            // Hints are sorted by token too.
             let mut range = StoreKey::range(first, last);
             loop {
                 let rows = self.store.scan(keyspace, &range, SCAN_BATCH_SIZE)?;
@@ -256,8 +314,4 @@ impl OfflineStore {
 
 fn decode_state(state: &EncodedState) -> Result<ObjectState, String> {
     state.decode().map_err(|error| error.to_string())
-}
-
-fn range_from(from: Bytes) -> KeyRange {
-    KeyRange { from, to: Bytes::from_static(&[0xff; 16]) }
 }

@@ -12,6 +12,7 @@ use stator_client::{
     RescueSource,
 };
 use stator_core::object::{BucketName, ObjectKey};
+use stator_core::protocol::store::StoreError;
 use stator_core::time::WallTime;
 use stator_core::types::Seen;
 use stator_db::has_value;
@@ -61,7 +62,6 @@ struct Rescue {
     with_doubtful: bool,
     /// How often each bucket was dropped.
     drops: Mutex<HashMap<BucketName, u64>>,
-    /// The sets and maps that keep, or may keep, a member that the node had removed.
     heads_with_removals: HashSet<ObjectKey>,
     bytes_in_flight: Semaphore,
 }
@@ -101,25 +101,23 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
             "warning: the store was waiting to be filled: if it replaced one that still exists, rescue that too"
         );
     }
-    let unread = unread_data(&node_data);
-    for text in &unread {
-        anstream::eprintln!("warning: {text}");
-    }
-    let mut rescue = Rescue {
+    let rescue = Rescue {
         owners: Owners::discover(&client).await?,
+        heads_with_removals: if with_doubtful {
+            HashSet::new()
+        } else {
+            find_ignored_removals(&client, source, &mut node_data).await?
+        },
         client,
         source,
         removals: node_data.removals(),
         with_doubtful,
         drops: Mutex::default(),
-        heads_with_removals: HashSet::new(),
         bytes_in_flight: Semaphore::new(MAX_BYTES_IN_FLIGHT),
     };
     let (mut totals, mut max_version) = (Totals::default(), None);
     let mut raise_result = Ok(());
     loop {
-        let read_error =
-            |error| Failure::new(format!("can't read the rest of the node's store: {error}"));
         let batch = node_data.next_batch().map_err(read_error)?;
         if batch.is_empty() {
             break;
@@ -130,20 +128,15 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
             raise_result = rescue.raise_versions(highest).await;
         }
         max_version = max_version.max(highest);
-        let results: Vec<_> = stream::iter(batch)
+        let mut results = stream::iter(batch)
             .map(async |object| match &raise_result {
                 Err(failure) if object.key.bucket().is_strong() => {
                     (Err(failure.cause().to_owned()), object.key)
                 }
                 _ => (rescue.send(&object).await, object.key),
             })
-            .buffer_unordered(CONCURRENCY)
-            .collect()
-            .await;
-        for (result, key) in results {
-            if key.is_member() && matches!(result, Ok(RescueResponse::DeleteIgnored) | Err(_)) {
-                rescue.heads_with_removals.insert(key.head());
-            }
+            .buffer_unordered(CONCURRENCY);
+        while let Some((result, key)) = results.next().await {
             totals.record(&key, &result);
         }
     }
@@ -152,24 +145,56 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
     if !with_doubtful {
         raise_result = rescue.raise_versions(max_version).await;
     }
-    totals.is_incomplete = !unread.is_empty();
+    for text in unread_data(&node_data) {
+        anstream::eprintln!("warning: {text}");
+        totals.is_incomplete = true;
+    }
     let result = report(&totals, connection.json);
     let advice = "start all members, and run the command again";
     raise_result.map_err(|failure| failure.with_advice(advice)).and(result)
 }
 
+fn read_error(error: StoreError) -> Failure {
+    Failure::new(format!("can't read the rest of the node's store: {error}"))
+        .with_advice("check the disk, and run the command again")
+}
+
+/// Finds the sets and maps that keep, or may keep, a member that the node had removed.
+async fn find_ignored_removals(
+    client: &Client,
+    source: RescueSource,
+    node_data: &mut OfflineStore,
+) -> Result<HashSet<ObjectKey>, Failure> {
+    let check = async |object: OfflineObject| {
+        let mut request =
+            RescueRequest::new(&object.key, &Seen { state: object.state.ok()?, ..Seen::default() });
+        request.source = Some(source);
+        request.check_delete = true;
+        let result = retry(|| client.rescue(&request)).await;
+        (!matches!(result, Ok(RescueResponse::Known))).then(|| object.key.head())
+    };
+    let mut heads = HashSet::new();
+    loop {
+        let batch = node_data.next_removals().map_err(read_error)?;
+        if batch.is_empty() {
+            return Ok(heads);
+        }
+        let results = stream::iter(batch).map(check).buffer_unordered(CONCURRENCY);
+        heads.extend(results.collect::<Vec<_>>().await.into_iter().flatten());
+    }
+}
+
 /// Describes each part of the directory that a rescue doesn't read, and the way out.
 fn unread_data(node_data: &OfflineStore) -> Vec<String> {
-    let gap = node_data.gap.map(|gap| {
-        format!(
-            "{gap}; the rest is rescued. Only another replica or a backup can restore those writes"
-        )
+    let gap = node_data.gap.map(|gap| gap.to_string());
+    let damage = gap.iter().chain(&node_data.damage).map(|reason| {
+        format!("{reason}; the rest is rescued. Only another replica or a backup has the unreadable part")
     });
     let quarantined = node_data.quarantined_stores().into_iter().map(|path| {
         let path = path.display();
         format!("{path} is not read: to rescue it next, move `store` out of the directory, and give it that name")
     });
-    gap.into_iter().chain(quarantined).collect()
+    damage.chain(quarantined).collect()
 }
 
 /// Returns `seed`, or another member if `seed` runs an earlier release.
@@ -218,11 +243,9 @@ impl Rescue {
             Ok(state) => state,
             Err(reason) => return self.fail_unless_dropped(key, reason.clone()).await,
         };
-        // A member that was deleted with its whole collection, or a strong key's tombstone.
-        if fence.is_none()
-            && (head.is_some() || key.bucket().is_strong())
-            && !has_value(key, state, head.as_ref())
-        {
+        // A member that was deleted with its whole collection is reported through the head.
+        let is_hidden = has_value(key, state, None) && !has_value(key, state, head.as_ref());
+        if is_hidden {
             return Ok(RescueResponse::Known);
         }
         let bytes = state.encode().len();
@@ -244,7 +267,7 @@ impl Rescue {
         request.has_ignored_removal = self.heads_with_removals.contains(key);
         request.head_expires_at =
             head.as_ref().and_then(|head| head.expires_at).map(WallTime::as_millis);
-        if key.bucket().is_strong() && !self.with_doubtful {
+        if key.bucket().is_strong() && !self.with_doubtful && has_value(key, state, None) {
             let name = ObjectName { bucket: key.bucket().as_bytes(), key: key.key().as_bytes() };
             request.cluster_round =
                 self.owners.copies(name).await?.iter().map(|copy| copy.round).max();

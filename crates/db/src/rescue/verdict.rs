@@ -173,9 +173,6 @@ pub(super) fn judge_head(
 ) -> Option<RescueOutcome> {
     let (rescued, head) = (&row.state, Head::from_state(merged));
     let is_last_write_wins = merged.rule() == ConflictRule::LastWriteWins;
-    if row.is_empty && acts_as_delete(rescued, current, now) {
-        return Some(Known);
-    }
     if keeps_removed_members(current, merged, now) {
         return Some(Conflict(RescueConflict::Refilled));
     }
@@ -223,7 +220,7 @@ fn loses_to_typed_value(
 }
 
 /// Whether a head without members would remove anything. Otherwise it may be a renewal, whose hint has only the head.
-fn acts_as_delete(rescued: &ObjectState, current: &ObjectState, now: WallTime) -> bool {
+pub(super) fn acts_as_delete(rescued: &ObjectState, current: &ObjectState, now: WallTime) -> bool {
     let (theirs, ours) = (Head::from_state(rescued), Head::from_state(current));
     let sets_expiry = rescued.entries().iter().any(|entry| matches!(entry.cell, Cell::Expiry(_)));
     let removes = |container| {
@@ -264,17 +261,27 @@ pub(super) fn prolongs_dead_members(
         && result.container(now).is_some()
 }
 
-/// Whether readers of an object's own row would lose a value by the merge.
+/// Whether the merge takes a value from an object's own row. A set or map has its values in other rows.
 pub(super) fn removes_value(current: &ObjectState, merged: &ObjectState, now: WallTime) -> bool {
     let (ours, result) = (Head::from_state(current), Head::from_state(merged));
     let is_kept = |sibling: &Sibling| {
         result.independent_siblings(merged).any(|other| other.dot == sibling.dot)
     };
     let mut values = ours.independent_siblings(current).filter(|value| value.live(now).is_some());
-    !values.all(is_kept)
-        || ours.live(now).is_some()
-            && (ours.live(now) != result.live(now)
-                || ours.container(now).is_some() && ours.floor != result.floor)
+    let is_scalar = ours.live(now).is_some() && ours.container(now).is_none();
+    !values.all(is_kept) || is_scalar && ours.live(now) != result.live(now)
+}
+
+/// The stamp up to which the merge deletes the members of the cluster's set or map, if it deletes any.
+pub(super) fn raised_floor(
+    current: &ObjectState,
+    merged: &ObjectState,
+    now: WallTime,
+) -> Option<Stamp> {
+    let (ours, result) = (Head::from_state(current), Head::from_state(merged));
+    let is_kept = result.container(now) == Some(ours.container(now)?);
+    let floor = if is_kept { result.floor } else { Stamp::from_bits(u64::MAX) };
+    (floor > ours.floor).then_some(floor)
 }
 
 fn has_same_members(head: &Head, other: &Head) -> bool {

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use stator_node::{Engine, Node, NodeConfig, StartError, accept_loss};
+use stator_node::{Engine, Node, NodeConfig, OfflineStore, StartError, accept_loss};
 use stator_store::{DiskEngine, DiskSettings, FjallSettings};
 use tokio::time::timeout;
 
@@ -55,6 +55,14 @@ fn tables_containing(dir: &Path, value: &[u8]) -> Vec<(PathBuf, usize)> {
     tables.collect()
 }
 
+fn assert_rescue_reads_past_damage(data_dir: &Path) {
+    let mut store = OfflineStore::open(data_dir).expect("a stopped node");
+    let sizes = std::iter::repeat_with(|| store.next_batch().expect("damage is skipped").len());
+    let lost_count = OBJECTS - sizes.take_while(|size| *size > 0).sum::<usize>();
+    assert!((1..OBJECTS / 4).contains(&lost_count), "{lost_count} of {OBJECTS} are lost");
+    assert!(store.damage.is_some());
+}
+
 #[tokio::test]
 async fn damaged_block_stops_node_until_loss_is_accepted() {
     let dir = temp_dir();
@@ -88,6 +96,7 @@ async fn damaged_block_stops_node_until_loss_is_accepted() {
 
     let error = Node::start(config(dir.path())).await.expect_err("the lost keys are unknown");
     assert!(matches!(error, StartError::DataLost { .. }), "{error}");
+    assert_rescue_reads_past_damage(dir.path());
     accept_loss(dir.path()).expect("accepted");
 
     let node = start_ready(config(dir.path())).await;

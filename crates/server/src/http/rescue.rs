@@ -32,6 +32,7 @@ struct ParsedRequest {
     policy: DoubtfulPolicy,
     /// Earlier releases send no source, and can't parse the newer responses.
     has_source: bool,
+    check_delete: bool,
 }
 
 pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
@@ -44,10 +45,11 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
         body::read_up_to(&api, &parts.headers, &mut content, MAX_BODY_BYTES).await?;
     let memory = (MEMORY_PER_BYTE * bytes.len()).min(MAX_RESERVED_BYTES);
     api.budget().reserve(memory).await.map_err(Problem::from_write)?;
-    let ParsedRequest { key, row, policy, has_source } = parse(bytes).map_err(|cause| {
-        let detail = format!("the body is not a row from `stator cluster rescue`: {cause}");
-        Problem::new(kind::BODY_MALFORMED, detail)
-    })?;
+    let ParsedRequest { key, row, policy, has_source, check_delete } =
+        parse(bytes).map_err(|cause| {
+            let detail = format!("the body is not a row from `stator cluster rescue`: {cause}");
+            Problem::new(kind::BODY_MALFORMED, detail)
+        })?;
     // The command sends an empty row to find a node that accepts its requests.
     if row.state.is_unwritten() {
         return Ok(json::response(StatusCode::OK, &RescueResponse::Known));
@@ -57,7 +59,12 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
         api.authorize(&[Permission::Read, Permission::Write], &key)?;
     }
     let db = api.db(DbOptions { timeout: Some(Deadline::MAX_TIMEOUT), ..DbOptions::default() });
-    let response = match db.rescue(&key, &row, policy).await.map_err(Problem::from_write)? {
+    let result = if check_delete {
+        db.check_delete(&key, &row.state).await
+    } else {
+        db.rescue(&key, &row, policy).await
+    };
+    let response = match result.map_err(Problem::from_write)? {
         RescueOutcome::Superseded if has_source => RescueResponse::Superseded,
         RescueOutcome::DeleteIgnored if has_source => RescueResponse::DeleteIgnored,
         RescueOutcome::Known | RescueOutcome::Superseded | RescueOutcome::DeleteIgnored => {
@@ -99,5 +106,11 @@ fn parse(body: Bytes) -> Result<ParsedRequest, Box<dyn std::error::Error>> {
         has_ignored_removal: request.has_ignored_removal,
     };
     let policy = if request.with_doubtful { DoubtfulPolicy::Merge } else { DoubtfulPolicy::Skip };
-    Ok(ParsedRequest { key, row, policy, has_source: request.source.is_some() })
+    Ok(ParsedRequest {
+        key,
+        row,
+        policy,
+        has_source: request.source.is_some(),
+        check_delete: request.check_delete,
+    })
 }

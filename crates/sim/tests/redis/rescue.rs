@@ -423,6 +423,41 @@ fn delete_is_reported_while_cluster_has_the_deleted_value() {
 }
 
 #[test]
+fn delete_of_collection_is_reported_only_while_it_covers_members() {
+    for (refill, is_empty) in [(&[][..], false), (&["SADD k x", "SREM k x"], true)] {
+        let pair = Pair::new();
+        send(&pair.removed, &["SADD k a"]);
+        pair.rescue_members(Container::Set, &["a"]);
+        send(&pair.removed, &[&["DEL k"], refill].concat());
+        let row = RescuedRow { is_empty, ..pair.row(&head()) };
+        pair.cluster.state().millis += 100;
+        for (line, expected) in
+            [("SADD k b", DeleteIgnored), ("SREM k a", Known), ("SREM k b", Known)]
+        {
+            send(&pair.cluster, &[line]);
+            assert_eq!(pair.rescue_row(&head(), &row), expected, "{refill:?}, {line}");
+        }
+    }
+}
+
+#[test]
+fn removal_from_nested_map_is_reported_until_write_carries_it() {
+    let (pair, key) = (Pair::new(), member(Container::Map, "f"));
+    let update =
+        |update: Update| run_now(db(&pair.removed).update(&head(), &update, Expiry::Never));
+    let check = || run_now(db(&pair.cluster).check_delete(&key, &pair.row(&key).state));
+    update(in_nested_map(&[("a", register("1")), ("b", register("2"))]));
+    assert_eq!(pair.rescue_members(Container::Map, &["f"]), [Merged]);
+    update(Update::Fields(
+        [("f".into(), Some(Update::Fields([("a".into(), None)].into())))].into(),
+    ));
+    assert_eq!([check(), pair.rescue(&key, DoubtfulPolicy::Skip)], [DeleteIgnored; 2]);
+    update(in_nested_map(&[("c", register("3"))]));
+    assert_eq!([check(), pair.rescue(&key, DoubtfulPolicy::Skip)], [Known, Merged]);
+    assert_nested_map(&pair, [("b", "2"), ("c", "3")]);
+}
+
+#[test]
 fn emptied_map_hides_no_value_that_is_rescued_next() {
     let mut pair = Pair::new();
     send(&pair.removed, &["HSET k a b", "HDEL k a"]);

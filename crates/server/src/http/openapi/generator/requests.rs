@@ -157,6 +157,7 @@ fn rescue() -> Value {
         "head_expires_at": property("integer", "For a member, when its set or map expires, in Unix milliseconds."),
         "is_empty": property("boolean", "Whether this is the head of a set or map of which that node has no member."),
         "has_ignored_removal": property("boolean", "For the head of a set or map, whether the cluster still has a member that the node had removed."),
+        "check_delete": property("boolean", "Merges nothing, and only checks whether the outcome would be `delete-ignored`."),
     });
     object(&["name", "state", "round"], properties)
 }
