@@ -4,7 +4,8 @@ use std::process::{Command, Output};
 use std::time::SystemTime;
 
 use crate::harness::{
-    Cluster, Node, Redis, Request, assert_success, json, run, stderr, version_to_commit, wait_until,
+    Cluster, Node, Redis, Request, assert_success, json, run, stator, stderr, version_to_commit,
+    wait_until,
 };
 
 /// Enough keys of each kind that the removed node owns some.
@@ -162,6 +163,24 @@ fn rescue_reports_missing_and_quarantined_stores() {
         assert!(!output.status.success() && stderr(&output).contains("has no store"), "{output:?}");
     }
     assert_eq!(store.read_dir().expect("it exists").count(), 0);
+}
+
+#[test]
+fn store_of_another_node_is_refused() {
+    let [(_old_dir, mut old), (_other_dir, mut other)] = [(); 2].map(|()| Node::standalone(&[]));
+    old.stop();
+    other.stop();
+    std::fs::remove_dir_all(old.data.join("store")).expect("it exists");
+    std::fs::rename(other.data.join("store"), old.data.join("store")).expect("it is writable");
+    let data = old.data.to_str().expect("a plain path");
+    let node = &Cluster::shared().nodes[0];
+    let rescue = node.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]);
+    for output in [rescue, run(stator(&["accept-loss", "--data", data]))] {
+        assert!(
+            !output.status.success() && stderr(&output).contains("belongs to node"),
+            "{output:?}"
+        );
+    }
 }
 
 #[test]

@@ -131,7 +131,7 @@ impl OfflineStore {
         };
         // Request the old engine, so that opening an old store doesn't migrate it.
         let settings = DiskSettings { engine: DiskEngine::Fjall, ..DiskSettings::default() };
-        let OpenedStore { store, gap, .. } = open_claimed(&data_dir, &settings)?;
+        let OpenedStore { store, gap, .. } = open_claimed(&data_dir, &identity, &settings)?;
         let mut rounds = Rounds::default();
         let store_error = |source| StartError::Store { path: data_dir.store(), source };
         rounds.load(|_| true, &*store).map_err(store_error)?;

@@ -85,7 +85,8 @@ pub(crate) fn claim(
     let store_error = |source| StartError::Store { path: data_dir.store(), source };
     let outcome = match OwnerRecord::read(store).map_err(store_error)? {
         Some(owner) => {
-            check(data_dir, identity, owner)?;
+            check_owner(data_dir, identity, owner)?;
+            check_boot(data_dir, identity, owner)?;
             ClaimOutcome::Existing
         }
         None if identity.had_store() => ClaimOutcome::Lost,
@@ -110,16 +111,22 @@ pub(crate) fn claim(
     Ok(outcome)
 }
 
-/// Opens a stopped node's store. Fails if it is missing or was never claimed, as in the mount point of a missing disk.
+/// Opens a stopped node's store. Fails if it is another node's, is missing, or was never claimed, as in the mount point of a
+/// missing disk.
 pub(crate) fn open_claimed(
     data_dir: &DataDir,
+    identity: &Identity,
     settings: &DiskSettings,
 ) -> Result<OpenedStore, StartError> {
     let path = data_dir.store();
     if stator_store::exists_in(&path) {
         let opened = open_on_disk(&path, settings)?;
         let is_damaged = opened.gap.is_some() || opened.suspect_reason.is_some();
-        if is_damaged || !matches!(OwnerRecord::read(&*opened.store), Ok(None)) {
+        let record = OwnerRecord::read(&*opened.store);
+        if let Ok(Some(owner)) = record {
+            check_owner(data_dir, identity, owner)?;
+        }
+        if is_damaged || !matches!(record, Ok(None)) {
             return Ok(opened);
         }
     }
@@ -145,7 +152,11 @@ pub(crate) fn adopt(store: &dyn Store, identity: &Identity) -> Result<Option<Bat
         .map(|owner| OwnerRecord { boot: identity.boot, ..owner }.to_batch()))
 }
 
-fn check(data_dir: &DataDir, identity: &Identity, owner: OwnerRecord) -> Result<(), StartError> {
+fn check_owner(
+    data_dir: &DataDir,
+    identity: &Identity,
+    owner: OwnerRecord,
+) -> Result<(), StartError> {
     let store: PathBuf = data_dir.store();
     if owner.node != identity.node {
         let (theirs, ours) = (owner.node, identity.node);
@@ -167,9 +178,17 @@ fn check(data_dir: &DataDir, identity: &Identity, owner: OwnerRecord) -> Result<
         }
         _ => {}
     }
+    Ok(())
+}
+
+fn check_boot(
+    data_dir: &DataDir,
+    identity: &Identity,
+    owner: OwnerRecord,
+) -> Result<(), StartError> {
     if owner.boot < identity.store_boot {
         let (actual, expected) = (owner.boot, identity.store_boot);
-        return Err(StartError::OlderStore { store, actual, expected });
+        return Err(StartError::OlderStore { store: data_dir.store(), actual, expected });
     }
     // The identity's boot number has already been incremented, so the store's must be strictly lower.
     if owner.boot >= identity.boot {

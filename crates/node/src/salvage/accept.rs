@@ -36,7 +36,7 @@ pub fn accept_loss(path: &Path) -> Result<AcceptedLoss, StartError> {
     data_dir.resume_salvage()?;
     let settings =
         DiskSettings { engine: DiskEngine::detect(&data_dir.store()), ..DiskSettings::default() };
-    let opened = open_claimed(&data_dir, &settings)?;
+    let opened = open_claimed(&data_dir, &identity, &settings)?;
     let (store, quarantine_path) =
         salvage(opened, Loss::Accepted, &settings, &data_dir, &identity)?;
     let dropped = drop_lost(&*store, ownership);
