@@ -1,7 +1,6 @@
 //! Reads a stopped node's data directory without modifying it. Used to copy data that exists only on a
 //! removed node back to the cluster.
 
-use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -22,11 +21,10 @@ use stator_store::{DiskEngine, DiskSettings, Gap, OpenedStore};
 use crate::error::StartError;
 use crate::identity::{DataDir, Identity};
 use crate::owner::open_claimed;
+use crate::salvage::readable_ranges;
 
 /// The number of rows per scan.
 const SCAN_BATCH_SIZE: usize = 64;
-/// How often the ring is halved to find the edges of a damaged block. The rows within one such part of an edge are skipped too.
-const MAX_BISECT_DEPTH: u32 = 16;
 
 /// A stopped node's objects, and the hints that it stored for other nodes.
 pub struct OfflineStore {
@@ -51,13 +49,12 @@ pub struct OfflineStore {
 }
 
 /// A part of one pass over objects or hints.
-#[derive(Clone)]
 struct Scan {
     keyspace: Keyspace,
     pass: Pass,
-    tokens: RangeInclusive<u128>,
-    /// The lowest key that has not been returned yet.
-    from: Bytes,
+    range: KeyRange,
+    /// Whether the range lies between damaged ones, and has been read once already.
+    is_checked: bool,
 }
 
 /// The kinds of rows, in the order of their rescue: a head's outcome depends on its removals, and a member's on its head.
@@ -81,24 +78,6 @@ impl Pass {
             Self::Heads => !object.key.is_member(),
             Self::Members => object.key.is_member(),
         }
-    }
-}
-
-impl Scan {
-    fn range(&self) -> KeyRange {
-        // Hints are sorted by token too.
-        let range =
-            StoreKey::range(Token::new(*self.tokens.start()), Token::new(*self.tokens.end()));
-        KeyRange { from: range.from.max(self.from.clone()), to: range.to }
-    }
-
-    /// The upper and the lower half, unless the range is too narrow to divide.
-    fn bisect(&self) -> Option<[Self; 2]> {
-        let (first, last) = (*self.tokens.start(), *self.tokens.end());
-        let middle = first + (last - first) / 2;
-        let half = |tokens| Self { tokens, ..self.clone() };
-        (last - first > u128::MAX >> MAX_BISECT_DEPTH)
-            .then(|| [middle + 1..=last, first..=middle].map(half))
     }
 }
 
@@ -137,8 +116,8 @@ impl OfflineStore {
         rounds.load(|_| true, &*store).map_err(store_error)?;
         let name = identity.default_name(false);
         let scans = [Pass::Members, Pass::Heads, Pass::Removals].into_iter().flat_map(|pass| {
-            let scan =
-                |keyspace| Scan { keyspace, pass, tokens: 0..=u128::MAX, from: Bytes::new() };
+            let range = StoreKey::range(Token::new(0), Token::new(u128::MAX));
+            let scan = |keyspace| Scan { keyspace, pass, range: range.clone(), is_checked: false };
             [Keyspace::Hints, Keyspace::Objects].map(scan)
         });
         Ok(Self {
@@ -200,18 +179,16 @@ impl OfflineStore {
     fn read(&mut self, is_wanted: fn(Pass) -> bool) -> Result<Vec<OfflineObject>, StoreError> {
         while let Some(scan) = self.scans.pop_if(|scan| is_wanted(scan.pass)) {
             let Scan { keyspace, pass, .. } = scan;
-            let rows = match self.store.scan(keyspace, &scan.range(), SCAN_BATCH_SIZE) {
+            let rows = match self.store.scan(keyspace, &scan.range, SCAN_BATCH_SIZE) {
                 Err(StoreError::Damaged(reason)) => {
-                    match scan.bisect() {
-                        Some(halves) => self.scans.extend(halves),
-                        None => self.damage = Some(reason),
-                    }
+                    self.damage = Some(reason);
+                    self.skip_damage(scan)?;
                     continue;
                 }
                 result => result?,
             };
             let Some(last) = rows.last() else { continue };
-            self.scans.push(Scan { from: [&last.key[..], &[0]].concat().into(), ..scan });
+            self.scans.push(Scan { range: scan.range.after(&last.key), ..scan });
             let mut objects = Vec::new();
             for row in rows {
                 match self.decode_row(keyspace, row) {
@@ -226,6 +203,19 @@ impl OfflineStore {
             }
         }
         Ok(Vec::new())
+    }
+
+    /// Replaces a scan that has hit damage with scans of the readable ranges that it hasn't passed yet.
+    fn skip_damage(&mut self, scan: Scan) -> Result<(), StoreError> {
+        if !scan.is_checked {
+            for KeyRange { from, to } in
+                readable_ranges(&*self.store, scan.keyspace)?.into_iter().rev()
+            {
+                let range = KeyRange { from: from.max(scan.range.from.clone()), to };
+                self.scans.push(Scan { range, is_checked: true, ..scan });
+            }
+        }
+        Ok(())
     }
 
     /// Adds a member's head, or whether a head has members.
@@ -256,7 +246,7 @@ impl OfflineStore {
             loop {
                 let rows = self.store.scan(keyspace, &range, SCAN_BATCH_SIZE)?;
                 let Some(last) = rows.last() else { break };
-                range.from = [&last.key[..], &[0]].concat().into();
+                range = range.after(&last.key);
                 let mut rows = rows.into_iter().filter_map(|row| self.decode_row(keyspace, row));
                 if rows.any(|(row, _)| is_member(row)) {
                     return Ok(false);

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use stator_core::protocol::store::{Batch, KeyRange, Keyspace, Store, StoreError};
+use stator_core::protocol::store::{Batch, KeyRange, Keyspace, ReadStore, Store, StoreError};
 use stator_core::replica::salvage::{Damage, Ownership, SalvageAction};
 use stator_core::replica::{
     Rounds, StoreKey, change_log_rows, key_index_rows, mark_quarantined, quarantine_rows,
@@ -39,7 +39,7 @@ use crate::owner;
 
 /// How often progress is logged.
 const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// The maximum depth to which a range with unreadable keys is bisected to find its readable parts.
+/// The depth to which a range with unreadable keys is bisected to find its readable parts.
 const MAX_BISECT_DEPTH: u32 = 12;
 /// Partitions that other owners refill are bisected less deeply, since each read of a bad sector can take seconds.
 const MAX_REFILL_BISECT_DEPTH: u32 = 6;
@@ -210,51 +210,76 @@ fn scan_partitions(
         let objects = StoreKey::range(first, last);
         let damage = find_damage(store, Keyspace::Objects, &objects)?;
         let treatment = ownership.action(partition, damage.max(min_damage));
-        let has_keys =
-            |range: &KeyRange| Ok(find_damage(store, Keyspace::Objects, range)? < Damage::Keys);
+        let find_readable = |keyspace, bisection, ranges: &mut _| {
+            bisect(store, keyspace, (first, last), bisection, ranges)
+        };
         match treatment {
             SalvageAction::Keep => report.intact.push(objects),
             // After a gap in the log, a readable row may predate a tombstone that was collected since.
             SalvageAction::Refill if min_damage == Damage::None => {
-                find_usable(first, last, MAX_REFILL_BISECT_DEPTH, &has_keys, &mut report.refilled)?;
+                let bisection = Bisection::Depth(MAX_REFILL_BISECT_DEPTH);
+                find_readable(Keyspace::Objects, bisection, &mut report.refilled)?;
             }
             SalvageAction::Drop | SalvageAction::Refill => {}
             SalvageAction::Quarantine => report.partial.push(objects),
             SalvageAction::AcceptLoss => {
-                find_usable(first, last, MAX_BISECT_DEPTH, &has_keys, &mut report.partial)?;
+                let bisection = Bisection::ToEdges(MAX_BISECT_DEPTH);
+                find_readable(Keyspace::Objects, bisection, &mut report.partial)?;
             }
         }
         if treatment != SalvageAction::Keep {
             report.damaged.push((partition, treatment));
         }
-        let has_hints =
-            |range: &KeyRange| Ok(find_damage(store, Keyspace::Hints, range)? < Damage::Keys);
         report.has_lost_hints |=
-            !find_usable(first, last, MAX_BISECT_DEPTH, &has_hints, &mut report.hints)?;
+            !find_readable(Keyspace::Hints, Bisection::Depth(MAX_BISECT_DEPTH), &mut report.hints)?;
     }
     Ok(())
 }
 
-/// Bisects a token range to collect its usable parts. Returns whether the whole range is usable.
-fn find_usable(
-    first: Token,
-    last: Token,
-    depth: u32,
-    is_usable: &dyn Fn(&KeyRange) -> Result<bool, StoreError>,
-    usable: &mut Vec<KeyRange>,
+/// How far a damaged range is bisected.
+#[derive(Clone, Copy)]
+enum Bisection {
+    Depth(u32),
+    /// Beyond this depth too, down to the edges of the damage. All members of a set or map lie in one tiny range.
+    ToEdges(u32),
+}
+
+/// Collects the parts of a token range whose keys are all readable. Returns whether that is the whole range.
+fn bisect(
+    store: &dyn ReadStore,
+    keyspace: Keyspace,
+    (first, last): (Token, Token),
+    bisection: Bisection,
+    readable: &mut Vec<KeyRange>,
 ) -> Result<bool, StoreError> {
-    let range = StoreKey::range(first, last);
-    if is_usable(&range)? {
-        usable.push(range);
+    let has_keys = |first, last| -> Result<bool, StoreError> {
+        Ok(find_damage(store, keyspace, &StoreKey::range(first, last))? < Damage::Keys)
+    };
+    if has_keys(first, last)? {
+        readable.push(StoreKey::range(first, last));
         return Ok(true);
     }
-    if depth == 0 {
-        return Ok(false);
-    }
+    let rest = match bisection {
+        _ if first == last => return Ok(false),
+        Bisection::ToEdges(0) if has_keys(first, first)? || has_keys(last, last)? => bisection,
+        Bisection::Depth(0) | Bisection::ToEdges(0) => return Ok(false),
+        Bisection::Depth(depth) => Bisection::Depth(depth - 1),
+        Bisection::ToEdges(depth) => Bisection::ToEdges(depth - 1),
+    };
     let middle = Token::new(first.get() + (last.get() - first.get()) / 2);
-    let upper_start = Token::new(middle.get() + 1);
-    let is_lower_usable = find_usable(first, middle, depth - 1, is_usable, usable)?;
-    Ok(find_usable(upper_start, last, depth - 1, is_usable, usable)? && is_lower_usable)
+    let is_lower_readable = bisect(store, keyspace, (first, middle), rest, readable)?;
+    let upper = (Token::new(middle.get() + 1), last);
+    Ok(bisect(store, keyspace, upper, rest, readable)? && is_lower_readable)
+}
+
+/// The ranges of objects or hints whose keys are all readable, in ascending order.
+pub(crate) fn readable_ranges(
+    store: &dyn ReadStore,
+    keyspace: Keyspace,
+) -> Result<Vec<KeyRange>, StoreError> {
+    let (ring, mut ranges) = ((Token::new(0), Token::new(u128::MAX)), Vec::new());
+    bisect(store, keyspace, ring, Bisection::ToEdges(MAX_BISECT_DEPTH), &mut ranges)?;
+    Ok(ranges)
 }
 
 /// Finds the readable metadata records, checking each one-byte key prefix separately. Damage to saved Merkle

@@ -19,6 +19,8 @@ const OTHER: NodeId = NodeId::new(2);
 const PARTITIONS: u32 = 16;
 /// The partition with damaged blocks, unless a test names another.
 const DAMAGED_PARTITION: Partition = Partition::new(5);
+/// The partition whose keys have adjacent tokens, as the members of one set do.
+const DENSE_PARTITION: Partition = Partition::new(3);
 /// The number of objects, hints, and records of each kind in a partition.
 const PER_PARTITION: u64 = 300;
 const TOTAL_OBJECTS: u64 = PER_PARTITION * PARTITIONS as u64;
@@ -155,6 +157,7 @@ fn ring() -> Ring {
 fn token_key(partition: Partition, index: u64) -> Bytes {
     let (first, last) = ring().partitions.range_of(partition);
     let step = (last.get() - first.get()) / u128::from(PER_PARTITION);
+    let step = if partition == DENSE_PARTITION { 1 } else { step };
     let token = first.get() + step * u128::from(index);
     [&token.to_be_bytes()[..], b"/name"].concat().into()
 }
@@ -195,6 +198,17 @@ fn count_salvaged_objects(store: &dyn Store) -> u64 {
     assert!(is_missing(&(PER_PARTITION / 2)) && lost < PER_PARTITION / 2, "{lost} are lost");
     assert_eq!(keys.len() as u64, TOTAL_OBJECTS - lost, "other partitions are whole");
     keys.len() as u64
+}
+
+#[test]
+fn damaged_collection_keeps_members_on_both_sides() {
+    let fixture = Fixture::new();
+    fixture.damage("objects", DENSE_PARTITION);
+    let ranges = readable_ranges(&*fixture.open().store, Keyspace::Objects).expect("readable");
+    let is_readable =
+        |index| ranges.iter().any(|range| range.contains(&token_key(DENSE_PARTITION, index)));
+    let indexes = [PER_PARTITION / 4, PER_PARTITION / 2, PER_PARTITION / 4 * 3];
+    assert_eq!(indexes.map(is_readable), [true, false, true]);
 }
 
 #[test]
