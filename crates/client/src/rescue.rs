@@ -1,4 +1,4 @@
-//! The request that `stator cluster rescue` uses to merge a removed node's rows back into a cluster.
+//! The requests that `stator cluster rescue` uses to merge a removed node's rows back into a cluster.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -111,6 +111,12 @@ impl RescueRequest {
 }
 
 impl Client {
+    /// Makes this node start no collection round for a minute.
+    pub async fn pause_collection(&self) -> Result<(), ClientError> {
+        let path = "/v1/node/pause-collection".to_owned();
+        self.fetch_ok(self.admin_call(Method::POST, path, &json!({}))?).await.map(drop)
+    }
+
     /// Merges a row into the cluster. Idempotent.
     pub async fn rescue(&self, request: &RescueRequest) -> Result<RescueResponse, ClientError> {
         let path = "/v1/cluster/rescue".to_owned();

@@ -2,6 +2,8 @@
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::{StreamExt, stream};
 use serde::Serialize;
@@ -12,12 +14,14 @@ use stator_client::{
     RescueSource,
 };
 use stator_core::object::{BucketName, ObjectKey};
+use stator_core::protocol::collect::COLLECT_PAUSE;
 use stator_core::protocol::store::StoreError;
 use stator_core::time::WallTime;
 use stator_core::types::Seen;
 use stator_db::has_value;
 use stator_node::{OfflineObject, OfflineStore};
 use stator_tool::owners::Owners;
+use stator_tool::survey::query_all;
 use tokio::sync::{Mutex, Semaphore};
 
 use crate::cli::Connection;
@@ -64,6 +68,7 @@ struct Rescue {
     drops: Mutex<HashMap<BucketName, u64>>,
     heads_with_removals: HashSet<ObjectKey>,
     bytes_in_flight: Semaphore,
+    has_failed_request: AtomicBool,
 }
 
 /// Restores the data that exists only in this data directory.
@@ -101,12 +106,57 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
             "warning: the store was waiting to be filled: if it replaced one that still exists, rescue that too"
         );
     }
+    for warning in pause_collection(&client).await? {
+        anstream::eprintln!(
+            "warning: {warning}. A collection round there may make the remaining objects doubtful"
+        );
+    }
+    let keep_paused = async {
+        loop {
+            tokio::time::sleep(COLLECT_PAUSE / 6).await;
+            // Safety doesn't depend on the pause: after a round, rows are skipped and named.
+            let _ = pause_collection(&client).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        result = restore(client.clone(), &mut node_data, source, with_doubtful, connection.json) => result,
+        never = keep_paused => never,
+    }
+}
+
+/// Keeps the members from collecting, even the garbage that the rescue itself leaves. Returns the failures.
+async fn pause_collection(client: &Client) -> Result<Vec<String>, ClientError> {
+    let cluster = client.cluster_id().await?;
+    let pause = async |node: Client| {
+        let node = node.with_cluster(cluster.as_deref());
+        node.pause_collection().await?;
+        node.node(Detail::Sums).await
+    };
+    let survey = query_all(client, pause, |node| (&node.id, &node.name)).await?;
+    let failures = survey.nodes.iter().filter(|node| node.member.is_up()).filter_map(|node| {
+        Some(format!(
+            "{} can't pause collection: {}",
+            node.member.name,
+            node.response.as_ref().err()?
+        ))
+    });
+    Ok(failures.collect())
+}
+
+async fn restore(
+    client: Client,
+    node_data: &mut OfflineStore,
+    source: RescueSource,
+    with_doubtful: bool,
+    json: bool,
+) -> CommandResult {
     let rescue = Rescue {
         owners: Owners::discover(&client).await?,
         heads_with_removals: if with_doubtful {
             HashSet::new()
         } else {
-            find_ignored_removals(&client, source, &mut node_data).await?
+            find_ignored_removals(&client, source, node_data).await?
         },
         client,
         source,
@@ -114,6 +164,7 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
         with_doubtful,
         drops: Mutex::default(),
         bytes_in_flight: Semaphore::new(MAX_BYTES_IN_FLIGHT),
+        has_failed_request: AtomicBool::new(false),
     };
     let (mut totals, mut max_version) = (Totals::default(), None);
     let mut raise_result = Ok(());
@@ -141,15 +192,15 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
         }
     }
     totals.unreadable = node_data.unreadable;
-    // Any earlier, this would have made all other rows doubtful.
-    if !with_doubtful {
+    // This counts as a collection round, so it waits until no row needs another attempt.
+    if !with_doubtful && !rescue.has_failed_request.load(Relaxed) {
         raise_result = rescue.raise_versions(max_version).await;
     }
-    for text in unread_data(&node_data) {
+    for text in unread_data(node_data) {
         anstream::eprintln!("warning: {text}");
         totals.is_incomplete = true;
     }
-    let result = report(&totals, connection.json);
+    let result = report(&totals, json);
     let advice = "start all members, and run the command again";
     raise_result.map_err(|failure| failure.with_advice(advice)).and(result)
 }
@@ -269,8 +320,9 @@ impl Rescue {
             head.as_ref().and_then(|head| head.expires_at).map(WallTime::as_millis);
         if key.bucket().is_strong() && !self.with_doubtful && has_value(key, state, None) {
             let name = ObjectName { bucket: key.bucket().as_bytes(), key: key.key().as_bytes() };
-            request.cluster_round =
-                self.owners.copies(name).await?.iter().map(|copy| copy.round).max();
+            let copies =
+                self.owners.copies(name).await.map_err(|error| self.fail_request(error))?;
+            request.cluster_round = copies.iter().map(|copy| copy.round).max();
         }
         match retry(|| self.client.rescue(&request)).await {
             Ok(RescueResponse::MayBeCounted) if self.with_doubtful => {
@@ -280,8 +332,13 @@ impl Rescue {
             Err(ClientError::Problem(problem)) if problem.slug == "rescue-conflict" => {
                 Err(problem.detail.clone())
             }
-            result => result.map_err(|error| error.to_string()),
+            result => result.map_err(|error| self.fail_request(error.to_string())),
         }
+    }
+
+    fn fail_request(&self, reason: String) -> String {
+        self.has_failed_request.store(true, Relaxed);
+        reason
     }
 
     /// A row that can't be sent is no loss if its bucket was dropped since.

@@ -125,6 +125,7 @@ pub(super) fn http_cases() -> Vec<Case> {
     cases.push(route("PUT", "/v1/backup", invalid));
     cases.push(route("POST", "/v1/backup/complete", invalid));
     cases.push(route("POST", "/v1/node/acknowledge-loss", invalid));
+    cases.push(route("POST", "/v1/node/pause-collection", invalid));
     cases.push(route("GET", "/v1/backup/{partition}", empty));
     cases.push(route("DELETE", "/v1/users", invalid));
     for method in ["POST", "PATCH", "DELETE"] {

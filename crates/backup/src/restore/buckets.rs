@@ -271,20 +271,22 @@ pub async fn raise_versions(client: &Client, max_version: u64) -> Result<Option<
     let (wanted, limit) =
         (max_version.saturating_add(VERSION_MARGIN), CollectRound::MAX_REQUESTED.0);
     let warning = (wanted > limit).then(|| format!("the restored keys have versions or fences up to {max_version}, but new versions begin at {limit}: reset the fencing tokens that other systems remember"));
-    for node in
-        survey.nodes.iter().filter(|node| !node.member.is_joining() && !node.member.is_removed())
-    {
-        let name = &node.member.name;
-        let prepare_error = |reason: String| {
-            Failure::new(format!("{name} can't be prepared for strong keys: {reason}")).with_advice(
-                "start all nodes and restore again, or name only buckets that are not strong",
-            )
-        };
+    let nodes =
+        survey.nodes.iter().filter(|node| !node.member.is_joining() && !node.member.is_removed());
+    let prepare_error = |name: &str, reason: &str| {
+        Failure::new(format!("{name} can't be prepared for strong keys: {reason}")).with_advice(
+            "start all nodes and restore again, or name only buckets that are not strong",
+        )
+    };
+    // Check all members first, since a raise counts as a collection round for a later rescue.
+    for node in nodes.clone() {
         if let (true, Err(reason)) = (node.member.is_down(), &node.response) {
-            return Err(prepare_error(reason.clone()));
+            return Err(prepare_error(&node.member.name, reason));
         }
+    }
+    for node in nodes {
         let result = versions::raise(client, &node.member, wanted.min(limit)).await;
-        result.map_err(|error| prepare_error(error.to_string()))?;
+        result.map_err(|error| prepare_error(&node.member.name, &error.to_string()))?;
     }
     Ok(warning)
 }

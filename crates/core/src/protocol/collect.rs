@@ -78,6 +78,8 @@ impl CollectRound {
 /// The interval between rounds in production. Each round retires actor ids, so more frequent rounds would
 /// lengthen version vectors.
 pub const COLLECT_INTERVAL: Duration = Duration::from_secs(30);
+/// How long [`Query::PauseCollection`](super::query::Query::PauseCollection) lasts, so that a killed rescue leaves nothing paused.
+pub const COLLECT_PAUSE: Duration = Duration::from_mins(1);
 /// Maximum number of objects per round. The next round resumes after them.
 pub const MAX_CANDIDATES: usize = 1024;
 /// Version vectors with at most this many entries are not worth a round, and are not pruned.

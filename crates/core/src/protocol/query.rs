@@ -41,6 +41,8 @@ pub enum Query {
     RaiseRounds(CollectRound),
     /// Clears [`ShardStatus::lost_partitions`].
     AcknowledgeLoss,
+    /// Makes this node start no collection round for a while. A round would make the rest of a rescue doubtful.
+    PauseCollection,
 }
 
 impl Query {
@@ -49,16 +51,22 @@ impl Query {
         match self {
             Self::OwnCopy(key) => Some(Route::Key(key)),
             Self::Copy(request) => Some(Route::Partition(request.partition)),
-            Self::Status | Self::Stored { .. } | Self::RaiseRounds(_) | Self::AcknowledgeLoss => {
-                None
-            }
+            Self::Status
+            | Self::Stored { .. }
+            | Self::RaiseRounds(_)
+            | Self::AcknowledgeLoss
+            | Self::PauseCollection => None,
         }
     }
 
     /// How long to wait for the shards.
     pub const fn timeout(&self) -> Duration {
         match self {
-            Self::Status | Self::OwnCopy(_) | Self::Stored { .. } | Self::Copy(_) => READ_TIMEOUT,
+            Self::Status
+            | Self::OwnCopy(_)
+            | Self::Stored { .. }
+            | Self::Copy(_)
+            | Self::PauseCollection => READ_TIMEOUT,
             Self::RaiseRounds(_) | Self::AcknowledgeLoss => Deadline::MAX_TIMEOUT,
         }
     }
@@ -76,6 +84,7 @@ pub enum QueryResponse {
     RaiseRounds,
     /// The partitions that were reported as lost. Their records are gone from the disk.
     AcknowledgeLoss(BTreeSet<Partition>),
+    PauseCollection,
 }
 
 /// The responses of a node's shards to one query. The default is empty, which represents a refused query.

@@ -7,7 +7,9 @@ use std::time::Duration;
 use super::after_sync::AfterSync;
 use super::{ShardConfig, background};
 use crate::identity::NodeId;
-use crate::protocol::collect::{Candidate, CollectRequest, CollectResponse, CollectRound};
+use crate::protocol::collect::{
+    COLLECT_PAUSE, Candidate, CollectRequest, CollectResponse, CollectRound,
+};
 use crate::protocol::effect::{Effect, Effects, Scan, Ticket};
 use crate::protocol::message::{RequestId, ShardMessage};
 use crate::repair::collect::{Collection, CollectionOutcome};
@@ -41,6 +43,10 @@ impl Collections {
             not_before: Instant::default(),
             agreements: AfterSync::default(),
         }
+    }
+
+    pub(super) fn pause(&mut self, now: Instant) {
+        self.not_before = self.not_before.max(now.after(COLLECT_PAUSE));
     }
 
     /// Searches the next due partition and starts a round for its candidates.

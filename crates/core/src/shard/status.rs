@@ -51,6 +51,10 @@ impl Shard {
                 }
                 response
             }
+            Query::PauseCollection => {
+                self.tasks.collections.pause(env.now.instant);
+                QueryResponse::PauseCollection
+            }
             Query::AcknowledgeLoss => {
                 let mut batch = Batch::new();
                 let partitions = self.shared.readable.acknowledge_losses(&mut batch);

@@ -382,7 +382,7 @@ const fn query_permission(query: &Query) -> Option<(Permission, Resource<'_>)> {
         Query::Status | Query::Stored { .. } => None,
         Query::OwnCopy(key) => Some((Permission::Read, Resource::Key(key))),
         Query::Copy(_) => Some((Permission::Backup, Resource::Cluster)),
-        Query::RaiseRounds(_) | Query::AcknowledgeLoss => {
+        Query::RaiseRounds(_) | Query::AcknowledgeLoss | Query::PauseCollection => {
             Some((Permission::Cluster, Resource::Cluster))
         }
     }

@@ -1,6 +1,7 @@
-//! `POST /v1/cluster/rescue`: merges a row that exists only on a removed node.
+//! The routes of `stator cluster rescue`, which merges the rows that exist only on a removed node.
 
 use axum::extract::Request;
+use axum::response::IntoResponse;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -9,6 +10,7 @@ use stator_client::{RescueRequest, RescueResponse, RescueSource};
 use stator_core::access::Permission;
 use stator_core::object::{ObjectKey, ObjectState};
 use stator_core::protocol::collect::CollectRound;
+use stator_core::protocol::query::Query;
 use stator_core::time::{Deadline, WallTime};
 use stator_db::{DoubtfulPolicy, MAX_REQUEST_BYTES, RescueOutcome, RescuedRow, RowSource};
 
@@ -35,6 +37,7 @@ struct ParsedRequest {
     check_delete: bool,
 }
 
+/// `POST /v1/cluster/rescue`.
 pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
     if request.method() != Method::POST {
         return Err(Problem::method_not_allowed(request.method(), "POST"));
@@ -78,6 +81,21 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
         }
     };
     Ok(json::response(StatusCode::OK, &response))
+}
+
+/// `POST /v1/node/pause-collection`.
+pub(super) async fn pause_collection(api: SharedApi, request: Request) -> HandlerResult {
+    if request.method() != Method::POST {
+        return Err(Problem::method_not_allowed(request.method(), "POST"));
+    }
+    QueryParams::parse(Target::from_request(&request).query, &[])?;
+    if !api.backend.query(Query::PauseCollection).await.is_complete() {
+        return Err(Problem::new(
+            kind::OVERLOADED,
+            "the node is not ready, or is busy: try again shortly",
+        ));
+    }
+    Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 fn parse(body: Bytes) -> Result<ParsedRequest, Box<dyn std::error::Error>> {

@@ -78,6 +78,7 @@ fn routes() -> Vec<(&'static [&'static str], AccessRule, Handler)> {
         (&["/v1/cluster/staleness"], MONITOR, offloaded(staleness::handle)),
         (&["/v1/node"], MONITOR, offloaded(node::handle)),
         (&["/v1/node/acknowledge-loss"], CLUSTER, offloaded(node::acknowledge_loss)),
+        (&["/v1/node/pause-collection"], CLUSTER, offloaded(rescue::pause_collection)),
         (&["/v1/node/history"], MONITOR, offloaded(node::history::handle)),
         (&["/v1/node/stored"], SIGNED_IN, offloaded(stored::part)),
         (&["/v1/replica/", "/v1/replica/{*name}"], SIGNED_IN, offloaded(replica::handle)),

@@ -207,6 +207,7 @@ impl Backend for Fake {
                 let partitions = std::mem::take(&mut self.status.lock().total.lost_partitions);
                 single(Some(QueryResponse::AcknowledgeLoss(partitions)))
             }
+            Query::PauseCollection => single(Some(QueryResponse::PauseCollection)),
             Query::Copy(_) | Query::RaiseRounds(_) => single(None),
         };
         Box::pin(std::future::ready(responses))

@@ -276,6 +276,7 @@ async fn real_node_responses_match_spec() {
         case("PUT /v1/backup", BACKUP, r#"{"users":"?"}"#, 400),
         case("PUT /v1/backup", BACKUP, r#"{"versions_above":18446744073709551615}"#, 400),
         case("GET /v1/backup/0?round=18446744073709551615", REPLICA, "", 400),
+        case("POST /v1/node/pause-collection", "/v1/node/pause-collection", "", 204),
         case("POST /v1/node/acknowledge-loss", "/v1/node/acknowledge-loss", "", 200),
         case("POST /v1/backup/complete", "/v1/backup/complete", "", 204),
         case("GET /v1/backup/0", REPLICA, "", 200),

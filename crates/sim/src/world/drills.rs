@@ -27,6 +27,8 @@ use std::time::Duration;
 use stator_core::hints::HintLimits;
 use stator_core::membership::admin::AdminRequest;
 use stator_core::object::{BucketName, Key, ObjectKey};
+use stator_core::protocol::effect::Input;
+use stator_core::protocol::query::{Query, QueryId};
 use stator_core::ring::{StagedChange, WHOLE_RING};
 use stator_core::time::WallTime;
 use stator_core::types::Update;
@@ -35,6 +37,7 @@ use stator_db::{Db, Error, Expiry, Mutation, Preconditions};
 use super::tasks::{SimulatedNode, read_text};
 use super::{Life, RunConfig, World};
 use crate::clock::true_time;
+use crate::event::Process;
 use crate::faults::Faults;
 use crate::inspect::durable_object;
 use crate::network::Direction;
@@ -200,6 +203,15 @@ impl Drill {
         self.world.spawn(node, task, move |_, result| slot.set(result));
         self.world.finish_tasks();
         output.take().expect("the node responds")
+    }
+
+    /// Sends a query to each shard of a node, and ignores the responses.
+    fn query(&mut self, node: usize, query: &Query) {
+        let process = Process { node, boot: self.world.nodes[node].boot };
+        for shard in 0..self.world.nodes[node].shards.len() as u8 {
+            let input = Input::Query { id: QueryId(0), query: query.clone() };
+            self.world.step_shard(process, shard, input, None);
+        }
     }
 
     fn write(&mut self, node: usize, key: &ObjectKey, mutation: Mutation) -> Result<(), Error> {

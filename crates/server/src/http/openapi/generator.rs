@@ -60,6 +60,7 @@ pub(in crate::http) fn path_items() -> PathItems {
         cluster::staleness(),
         node::node(),
         node::acknowledge_loss(),
+        node::pause_collection(),
         node::history(),
         stored::part(),
         objects::replica(),

@@ -6,8 +6,7 @@ use std::time::Duration;
 use stator_core::membership::admin::AdminRequest;
 use stator_core::object::WriteId;
 use stator_core::protocol::collect::CollectRound;
-use stator_core::protocol::effect::Input;
-use stator_core::protocol::query::{Query, QueryId};
+use stator_core::protocol::query::Query;
 use stator_core::protocol::request::StrongOutcome;
 use stator_core::replica::may_have_collected;
 use stator_core::ring::transfer::MoveLevel;
@@ -17,7 +16,6 @@ use stator_core::token::Partition;
 use stator_db::{Expiry, Idempotency, Mutation, MutationOutcome, Preconditions};
 
 use super::{Drill, key, run_drill};
-use crate::event::Process;
 use crate::world::World;
 
 pub(super) fn wipe(drill: &mut Drill, nodes: &[usize]) {
@@ -88,11 +86,7 @@ fn nodes_reporting_loss(world: &World) -> Vec<usize> {
 }
 
 fn acknowledge_loss(drill: &mut Drill, node: usize) {
-    let process = Process { node, boot: drill.world.nodes[node].boot };
-    for shard in 0..drill.world.nodes[node].shards.len() as u8 {
-        let input = Input::Query { id: QueryId(0), query: Query::AcknowledgeLoss };
-        drill.world.step_shard(process, shard, input, None);
-    }
+    drill.query(node, &Query::AcknowledgeLoss);
     drill.wait(2);
 }
 

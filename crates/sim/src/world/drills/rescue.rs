@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use stator_core::object::{Container, ObjectKey};
 use stator_core::protocol::collect::CollectRound;
+use stator_core::protocol::query::Query;
 use stator_core::protocol::request::{GetResponse, Operation, Response};
 use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::ring::StagedChange;
@@ -203,6 +204,25 @@ fn replica_at_earlier_round_neither_blocks_rescue_nor_hides_doubt() {
             });
             assert_eq!(outcome, Ok(expected));
         }
+    });
+}
+
+#[test]
+fn pause_keeps_rows_from_becoming_doubtful_and_ends_by_itself() {
+    run_drill(3, 1, |drill| {
+        let source = key("default", "source");
+        drill.set(0, &source, "apple", Expiry::Never);
+        drill.wait(1);
+        let row = stored_row(drill, 0, &source);
+        delete(drill, 0, &source);
+        for number in 0..6 {
+            (0..3).for_each(|node| drill.query(node, &Query::PauseCollection));
+            drill.wait(50);
+            assert_eq!(rescue(drill, 1, &key("default", number.to_string()), &row), Merged);
+        }
+        drill.wait_until(|world| durable_object(&world.nodes[0].disk, &source).is_none());
+        drill.wait(1);
+        assert_eq!(rescue(drill, 1, &key("default", "late"), &row), Doubtful);
     });
 }
 

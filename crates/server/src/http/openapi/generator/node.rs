@@ -46,6 +46,19 @@ pub(super) fn node() -> PathItems {
     parts::read_only_path("/v1/node", "getNode", node, &[PARAMS])
 }
 
+/// `POST /v1/node/pause-collection`.
+pub(super) fn pause_collection() -> PathItems {
+    let write = operation(
+        "node",
+        "Makes this node start no collection round for a minute.",
+        "For `stator cluster rescue`, which repeats it while it runs.",
+    )
+    .operation_id(Some("pauseCollection"))
+    .response("204", ResponseBuilder::new().description("Collection is paused."));
+    let write = with_problems(write, Intent::Write, &[&[kind::OVERLOADED], PARAMS, ADMINISTRATION]);
+    vec![("/v1/node/pause-collection", PathItem::new(HttpMethod::Post, write))]
+}
+
 /// `POST /v1/node/acknowledge-loss`.
 pub(super) fn acknowledge_loss() -> PathItems {
     let example = json!({ "name": "n1", "id": "0123456789abcdef", "partitions": [7] });
