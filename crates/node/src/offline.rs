@@ -36,6 +36,7 @@ pub struct OfflineStore {
     pub gap: Option<Gap>,
     /// Why a range of rows was skipped, if any has been so far. They are not counted in `unreadable` either.
     pub damage: Option<String>,
+    has_nameless_rows: bool,
     node: NodeId,
     store: Arc<dyn Store>,
     rounds: Rounds,
@@ -73,7 +74,7 @@ impl Pass {
         };
         match self {
             Self::Removals => {
-                object.key.is_member() && object.state.as_ref().is_ok_and(may_have_removal)
+                object.key.is_member() && object.state.as_ref().ok().is_none_or(may_have_removal)
             }
             Self::Heads => !object.key.is_member(),
             Self::Members => object.key.is_member(),
@@ -90,7 +91,7 @@ pub struct OfflineObject {
     /// The collection round that the object's partition had reached. If the cluster has no record of the
     /// object and is at a later round, the object may have been deleted.
     pub round: u64,
-    /// For a member, the head of its object, if readable on this node.
+    /// For a member, the head of its object, if this node has it.
     pub head: Option<Head>,
     /// For a strong key, the highest fencing token that it has seen.
     pub fence: Option<u64>,
@@ -112,8 +113,14 @@ impl OfflineStore {
         let settings = DiskSettings { engine: DiskEngine::Fjall, ..DiskSettings::default() };
         let OpenedStore { store, gap, .. } = open_claimed(&data_dir, &identity, &settings)?;
         let mut rounds = Rounds::default();
-        let store_error = |source| StartError::Store { path: data_dir.store(), source };
-        rounds.load(|_| true, &*store).map_err(store_error)?;
+        // A round that can't be read counts as zero, which only makes more rows doubtful.
+        let damage = match rounds.load(|_| true, &*store) {
+            Ok(()) => None,
+            Err(error @ (StoreError::Damaged(_) | StoreError::Corrupt { .. })) => {
+                Some(error.to_string())
+            }
+            Err(source) => return Err(StartError::Store { path: data_dir.store(), source }),
+        };
         let name = identity.default_name(false);
         let scans = [Pass::Members, Pass::Heads, Pass::Removals].into_iter().flat_map(|pass| {
             let range = StoreKey::range(Token::new(0), Token::new(u128::MAX));
@@ -125,7 +132,8 @@ impl OfflineStore {
             cluster: ring.cluster,
             unreadable: 0,
             gap,
-            damage: None,
+            damage,
+            has_nameless_rows: false,
             node: identity.node,
             store,
             rounds,
@@ -152,6 +160,11 @@ impl OfflineStore {
         self.rounds.unknown().any(|partition| self.ring.owns(self.node, partition))
     }
 
+    /// Whether rows with unknown keys have been left out so far.
+    pub fn has_missed_rows(&self) -> bool {
+        self.gap.is_some() || self.damage.is_some() || self.has_nameless_rows
+    }
+
     /// The directory's earlier stores, which [`Self::next_batch`] doesn't read.
     pub fn quarantined_stores(&self) -> Vec<PathBuf> {
         self.data_dir.quarantined_stores()
@@ -163,7 +176,7 @@ impl OfflineStore {
         self.all_upgraded.then(|| removed.count())
     }
 
-    /// Returns the next members that are removed, or are nested sets or maps, from which something may have been removed. The
+    /// Returns the next members that may hold a removal: removed ones, damaged ones, and nested sets or maps. The
     /// last batch is empty. [`Self::next_batch`] returns them again, and ends this pass.
     pub fn next_removals(&mut self) -> Result<Vec<OfflineObject>, StoreError> {
         self.read(|pass| pass == Pass::Removals)
@@ -195,7 +208,10 @@ impl OfflineStore {
                     Some((object, _)) if !pass.includes(&object) => {}
                     Some((object, _)) if self.lifecycles.is_dropped(&object.key) => {}
                     Some((object, owner)) => objects.push(self.with_context(object, owner)),
-                    None => self.unreadable += u64::from(pass == Pass::Heads),
+                    None => {
+                        self.has_nameless_rows = true;
+                        self.unreadable += u64::from(pass == Pass::Heads);
+                    }
                 }
             }
             if !objects.is_empty() {
@@ -220,12 +236,18 @@ impl OfflineStore {
 
     /// Adds a member's head, or whether a head has members.
     fn with_context(&self, object: OfflineObject, owner: Option<NodeId>) -> OfflineObject {
-        if object.key.is_member() {
-            return OfflineObject { head: self.head(&object.key, owner), ..object };
-        }
-        match self.is_empty_collection(&object) {
-            Ok(is_empty) => OfflineObject { is_empty, ..object },
-            Err(error) => OfflineObject { state: Err(error.to_string()), ..object },
+        let context = if object.key.is_member() {
+            // Only the head shows whether the member was deleted or has expired.
+            let head = self.head(&object.key, owner);
+            head.map(|head| (head, false))
+                .map_err(|reason| format!("its set or map is unreadable: {reason}"))
+        } else {
+            let is_empty = self.is_empty_collection(&object);
+            is_empty.map(|is_empty| (None, is_empty)).map_err(|error| error.to_string())
+        };
+        match context {
+            Ok((head, is_empty)) => OfflineObject { head, is_empty, ..object },
+            Err(reason) => OfflineObject { state: Err(reason), ..object },
         }
     }
 
@@ -257,16 +279,19 @@ impl OfflineStore {
     }
 
     /// Looks up a member's head in the hints for `owner`, or in the node's own objects if `owner` is `None`.
-    fn head(&self, member: &ObjectKey, owner: Option<NodeId>) -> Option<Head> {
+    fn head(&self, member: &ObjectKey, owner: Option<NodeId>) -> Result<Option<Head>, String> {
         let (keyspace, key) = match owner {
             Some(owner) => {
                 (Keyspace::Hints, HintKey::new(owner, &member.head()).as_bytes().clone())
             }
             None => (Keyspace::Objects, StoreKey::for_object(&member.head()).as_bytes().clone()),
         };
-        let value = Ok(self.store.get(keyspace, &key).ok()??);
-        let (head, _) = self.decode_row(keyspace, ScanItem { key, value })?;
-        Some(Head::from_state(&head.state.ok()?))
+        let Some(value) = self.store.get(keyspace, &key).map_err(|error| error.to_string())? else {
+            return Ok(None);
+        };
+        let row = self.decode_row(keyspace, ScanItem { key, value: Ok(value) });
+        let (head, _) = row.ok_or("its record is malformed")?;
+        Ok(Some(Head::from_state(&head.state?)))
     }
 
     /// Decodes one row. For a hint, also returns the hint's owner. Returns `None` if even the object's name

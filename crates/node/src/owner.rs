@@ -130,10 +130,11 @@ pub(crate) fn open_claimed(
             return Ok(opened);
         }
     }
-    Err(StartError::Config(format!(
-        "{} has no store: check that its disk is mounted, and that no file was moved away",
-        path.display()
-    )))
+    let advice = match data_dir.quarantined_stores().first() {
+        Some(aside) => format!("to use {}, give it that name", aside.display()),
+        None => "check that its disk is mounted, and that no file was moved away".to_owned(),
+    };
+    Err(StartError::Config(format!("{} has no store: {advice}", path.display())))
 }
 
 /// Rewrites the owner record after an operator has accepted data loss. The latest record may be among the

@@ -67,6 +67,8 @@ struct Rescue {
     /// How often each bucket was dropped.
     drops: Mutex<HashMap<BucketName, u64>>,
     heads_with_removals: HashSet<ObjectKey>,
+    /// Whether damage may hide a removal from any set or map.
+    has_missed_rows: bool,
     bytes_in_flight: Semaphore,
     has_failed_request: AtomicBool,
 }
@@ -158,6 +160,7 @@ async fn restore(
         } else {
             find_ignored_removals(&client, source, node_data).await?
         },
+        has_missed_rows: node_data.has_missed_rows(),
         client,
         source,
         removals: node_data.removals(),
@@ -217,8 +220,8 @@ async fn find_ignored_removals(
     node_data: &mut OfflineStore,
 ) -> Result<HashSet<ObjectKey>, Failure> {
     let check = async |object: OfflineObject| {
-        let mut request =
-            RescueRequest::new(&object.key, &Seen { state: object.state.ok()?, ..Seen::default() });
+        let Ok(state) = object.state else { return Some(object.key.head()) };
+        let mut request = RescueRequest::new(&object.key, &Seen { state, ..Seen::default() });
         request.source = Some(source);
         request.check_delete = true;
         let result = retry(|| client.rescue(&request)).await;
@@ -315,7 +318,8 @@ impl Rescue {
         request.removals = self.removals;
         request.fence = *fence;
         request.is_empty = object.is_empty;
-        request.has_ignored_removal = self.heads_with_removals.contains(key);
+        request.has_ignored_removal =
+            self.has_missed_rows || self.heads_with_removals.contains(key);
         request.head_expires_at =
             head.as_ref().and_then(|head| head.expires_at).map(WallTime::as_millis);
         if key.bucket().is_strong() && !self.with_doubtful && has_value(key, state, None) {

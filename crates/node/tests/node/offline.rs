@@ -3,7 +3,12 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
+use stator_core::object::{Cell, Container};
+use stator_core::protocol::request::{NewValue, Operation, Precedence, PutRequest};
+use stator_core::quorum::QuorumSettings;
+use stator_core::types::{Change, Edit};
 use stator_node::{Engine, NodeConfig, OfflineStore};
 use stator_store::{DiskEngine, DiskSettings};
 
@@ -63,4 +68,31 @@ async fn unreadable_objects_are_reported_without_hiding_others() {
     );
     assert!(remains.next_batch().expect("readable").is_empty());
     assert_eq!(remains.unreadable, LONG_KEY_COUNT as u64);
+    assert!(remains.has_missed_rows());
+}
+
+/// The head may have held an expiry or a delete.
+#[tokio::test]
+async fn member_of_damaged_head_is_not_restored() {
+    let dir = temp_dir();
+    let engine = Engine::Disk(DiskSettings { engine: DiskEngine::Log, ..DiskSettings::default() });
+    let node = start_ready(NodeConfig { engine, ..disk_config("n1", dir.path()) }).await;
+    put(&node.handle(), "set", DAMAGED_VALUE).await.expect("acknowledged");
+    let member = key("set").member_key(Container::Set, b"a");
+    let change = Change { edits: vec![Edit::Write(None, Cell::Member)], ..Change::default() };
+    let insert = Operation::Put(Box::new(PutRequest {
+        key: member.clone(),
+        context: None,
+        value: NewValue::Typed(Box::new(change)),
+        quorum: QuorumSettings::default(),
+        precedence: Precedence::Newest,
+    }));
+    node.handle().request(insert, Duration::from_mins(1)).await.expect("acknowledged");
+    node.stop().await;
+    damage(&dir.path().join("store"));
+
+    let mut store = OfflineStore::open(dir.path()).expect("a stopped node");
+    let [_heads, members] = [(); 2].map(|()| store.next_batch().expect("readable"));
+    assert_eq!(members[0].key, member);
+    assert!(members[0].state.as_ref().is_err_and(|reason| reason.contains("its set or map")));
 }
