@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 
 use futures_util::{StreamExt, stream};
 use serde::Serialize;
@@ -22,6 +23,7 @@ use stator_db::has_value;
 use stator_node::{OfflineObject, OfflineStore};
 use stator_tool::owners::Owners;
 use stator_tool::survey::query_all;
+use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore};
 
 use crate::cli::Connection;
@@ -113,17 +115,19 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
             "warning: {warning}. A collection round there may make the remaining objects doubtful"
         );
     }
-    let keep_paused = async {
-        loop {
-            tokio::time::sleep(COLLECT_PAUSE / 6).await;
-            // Safety doesn't depend on the pause: after a round, rows are skipped and named.
-            let _ = pause_collection(&client).await;
-        }
-    };
-    tokio::select! {
-        biased;
-        result = restore(client.clone(), &mut node_data, source, with_doubtful, connection.json) => result,
-        never = keep_paused => never,
+    // A thread of its own, since one read of a large store can block this task for minutes.
+    let ((stop, stopped), seed) = (mpsc::channel(), client.clone());
+    let renewals = tokio::task::spawn_blocking(move || renew_pause(&seed, &stopped));
+    let result = restore(client, &mut node_data, source, with_doubtful, connection.json).await;
+    drop(stop);
+    renewals.await.expect("it doesn't panic");
+    result
+}
+
+fn renew_pause(client: &Client, stopped: &Receiver<()>) {
+    while stopped.recv_timeout(COLLECT_PAUSE / 6) == Err(RecvTimeoutError::Timeout) {
+        // Safety doesn't depend on the pause: after a round, rows are skipped and named.
+        let _ = Handle::current().block_on(pause_collection(client));
     }
 }
 
