@@ -223,7 +223,9 @@ fn scan_partitions(
             SalvageAction::Drop | SalvageAction::Refill => {}
             SalvageAction::Quarantine => report.partial.push(objects),
             SalvageAction::AcceptLoss => {
-                let bisection = Bisection::ToEdges(MAX_BISECT_DEPTH);
+                // A damaged set or map is dropped whole. A new head would adopt members that had expired, and a restore
+                // would keep an incomplete one.
+                let bisection = Bisection::Depth(MAX_BISECT_DEPTH);
                 find_readable(Keyspace::Objects, bisection, &mut report.partial)?;
             }
         }
