@@ -266,7 +266,11 @@ impl OfflineStore {
         for keyspace in [Keyspace::Objects, Keyspace::Hints] {
             let mut range = StoreKey::range(first, last);
             loop {
-                let rows = self.store.scan(keyspace, &range, SCAN_BATCH_SIZE)?;
+                let rows = match self.store.scan(keyspace, &range, SCAN_BATCH_SIZE) {
+                    // The head is needed for any members beyond the damage.
+                    Err(StoreError::Damaged(_)) => return Ok(false),
+                    result => result?,
+                };
                 let Some(last) = rows.last() else { break };
                 range = range.after(&last.key);
                 let mut rows = rows.into_iter().filter_map(|row| self.decode_row(keyspace, row));
