@@ -212,6 +212,18 @@ fn damaged_collection_keeps_members_on_both_sides() {
 }
 
 #[test]
+fn sole_owner_drops_damaged_collection_whole() {
+    let (fixture, mut ring, mut report) = (Fixture::new(), ring(), DamageReport::default());
+    fixture.damage("objects", DENSE_PARTITION);
+    ring.table[DENSE_PARTITION.index()] = vec![ME];
+    let ownership = Ownership { me: ME, ring: &ring, previous: None };
+    scan_partitions(&*fixture.open().store, ownership, Damage::None, &mut report).expect("scanned");
+    assert_eq!(report.count(SalvageAction::AcceptLoss), 1);
+    let member = token_key(DENSE_PARTITION, PER_PARTITION / 4);
+    assert!(!report.partial.iter().any(|range| range.contains(&member)));
+}
+
+#[test]
 fn damaged_partition_keeps_readable_rows_and_is_marked() {
     let fixture = Fixture::new();
     fixture.damage("objects", DAMAGED_PARTITION);
