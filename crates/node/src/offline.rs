@@ -20,7 +20,7 @@ use stator_store::{DiskEngine, DiskSettings, Gap, OpenedStore};
 
 use crate::error::StartError;
 use crate::identity::{DataDir, Identity};
-use crate::owner::open_claimed;
+use crate::owner::{self, open_claimed};
 use crate::salvage::readable_ranges;
 
 /// The number of rows per scan.
@@ -158,6 +158,11 @@ impl OfflineStore {
     /// Whether the store had replaced a lost one, and was still waiting for its peers' data.
     pub fn is_unfilled(&self) -> bool {
         self.rounds.unknown().any(|partition| self.ring.owns(self.node, partition))
+    }
+
+    /// Whether the store is known to be this node's. Damage can hide that.
+    pub fn has_known_owner(&self) -> bool {
+        owner::has_record(&*self.store)
     }
 
     /// Whether rows with unknown keys have been left out so far.

@@ -137,6 +137,11 @@ pub(crate) fn open_claimed(
     Err(StartError::Config(format!("{} has no store: {advice}", path.display())))
 }
 
+/// Whether the store's owner record is readable, so that [`open_claimed`] has checked it.
+pub(crate) fn has_record(store: &dyn Store) -> bool {
+    matches!(OwnerRecord::read(store), Ok(Some(_)))
+}
+
 /// Rewrites the owner record after an operator has accepted data loss. The latest record may be among the
 /// lost writes, in which case the store would otherwise be quarantined as a stale copy.
 pub(crate) fn renew(store: &dyn Store, identity: &Identity) -> Result<Batch, StoreError> {

@@ -83,6 +83,11 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
         Failure::new(error.to_string())
             .with_advice("stop the node, and name its data directory with --data")
     })?;
+    if !with_doubtful && !node_data.has_known_owner() {
+        let text = format!("the store is damaged, so it may not be {}'s", node_data.name);
+        return Err(Failure::new(text)
+            .with_advice("check that the right disk is mounted, and then add --with-doubtful"));
+    }
     let members = client.cluster().await?.members;
     if members.iter().any(|member| member.id == node_data.id() && !member.is_removed()) {
         let text =
