@@ -2,7 +2,8 @@
 //!
 //! Properties spread by gossip and are merged. If two nodes create a bucket concurrently, the earlier
 //! creation determines the immutable properties (`n` and `conflicts`). The others are divided into
-//! [`PropertyGroup`]s, and the latest change to each group wins.
+//! [`PropertyGroup`]s, and the latest change to each group wins. A creation may lose in a split, so a bucket
+//! also records which immutable properties a client was promised ([`Choices`], rule 7).
 
 use std::time::Duration;
 
@@ -140,6 +141,45 @@ impl LastChanges {
     }
 }
 
+/// A value of a fixed property that was acknowledged to a client. Later choices compare as greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Choice<T> {
+    pub at: Moment,
+    pub value: T,
+}
+
+/// The latest acknowledged choice of each fixed property.
+///
+/// Choices travel with their bucket, but digests leave them out. Older releases drop them, so their digests
+/// would never match, and they could neither list nor drop buckets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Choices {
+    pub n: Option<Choice<u8>>,
+    pub conflicts: Option<Choice<ConflictRule>>,
+}
+
+impl Choices {
+    /// Keeps the later choice of each property.
+    pub fn merge(&mut self, other: &Self) {
+        self.n = self.n.max(other.n);
+        self.conflicts = self.conflicts.max(other.conflicts);
+    }
+
+    /// The stamp of the latest choice.
+    pub fn latest(&self) -> Option<Stamp> {
+        self.n.map(|choice| choice.at.0).max(self.conflicts.map(|choice| choice.at.0))
+    }
+}
+
+/// An acknowledged choice that an earlier creation of the bucket has overruled.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LostChoice {
+    /// `n` or `conflicts`.
+    pub property: &'static str,
+    pub chosen: String,
+    pub actual: String,
+}
+
 /// The replicated record of a created bucket. Spread by gossip and merged with [`Self::merge`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BucketFact {
@@ -151,6 +191,7 @@ pub struct BucketFact {
     pub created_at: Moment,
     pub mutable: MutableProperties,
     pub last_changes: LastChanges,
+    pub choices: Choices,
 }
 
 impl BucketFact {
@@ -167,6 +208,7 @@ impl BucketFact {
                 self.set_group(group, &other.mutable, other.last_changes.0[index]);
             }
         }
+        self.choices.merge(&other.choices);
         *self != before
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use stator_core::bucket::{
-    BucketFact, BucketProperties, FixedProperties, LastChanges, MutableProperties,
+    BucketFact, BucketProperties, Choices, FixedProperties, LastChanges, MutableProperties,
 };
 use stator_core::identity::{ClusterId, NodeId};
 use stator_core::lifecycle::Databases;
@@ -314,6 +314,7 @@ fn buckets(creator: NodeId, replicas: u8) -> BTreeMap<BucketName, BucketFact> {
         created_at: created,
         mutable: MutableProperties { quorum, ttl: None, max_siblings },
         last_changes: LastChanges::all(created),
+        choices: Choices::default(),
     };
     rows.into_iter()
         .map(|(name, n, rule, quorum, max)| (bucket_name(name), fact(n, rule, quorum, max)))

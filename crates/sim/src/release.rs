@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use stator_core::access::Access;
+use stator_core::bucket::Choices;
 use stator_core::feature::{DataFormat, FEATURE_LEVEL, PROTOCOL};
 use stator_core::identity::{BootNumber, NodeId};
 use stator_core::lifecycle::ConversionFact;
@@ -187,6 +188,9 @@ impl Release {
 
     /// Clears the fields that the release neither sends nor saves.
     pub fn strip_facts(self, facts: &mut Facts) {
+        for bucket in facts.buckets.values_mut().filter(|_| self < Self::Current) {
+            bucket.choices = Choices::default();
+        }
         for node in facts.nodes.values_mut().filter(|_| self < Self::Current) {
             node.format = DataFormat::FIRST;
             if self < Self::Third {

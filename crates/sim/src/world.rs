@@ -9,6 +9,7 @@ mod admission;
 mod backups;
 mod budgets;
 mod calls;
+mod choices;
 mod clocks;
 mod cold_reads;
 mod commands;
@@ -273,6 +274,7 @@ pub struct World {
     backups: Option<Backups>,
     consumers: Consumers,
     admin_log: rings::AdminLog,
+    choices: choices::ChoiceLog,
     moves: moves::Moves,
     promises: promises::Promises,
     admissions: admission::Admissions,
@@ -321,6 +323,7 @@ pub fn run(config: RunConfig) -> RunOutput {
     world.record_unanswered_reads(final_reads);
     world.read_all_typed();
     world.check_lifecycle();
+    world.check_choices();
     world.check_sessions();
     world.finish()
 }
@@ -507,6 +510,7 @@ impl World {
             deadlines: BTreeMap::new(),
             stamps: BTreeMap::new(),
             key_stamps: BTreeMap::new(),
+            choices: choices::ChoiceLog::new(rng.child("choices")),
             mint_times: BTreeMap::new(),
             snapshots: BTreeMap::new(),
             hung_requests: BTreeMap::new(),

@@ -236,7 +236,7 @@ pub enum AdminError {
     #[error("{0} is not supported")]
     Unsupported(&'static str),
     /// These properties are fixed when a bucket is created and can't be changed.
-    #[error("bucket {bucket} was created with n={} and conflicts={}, which can't be changed", fixed.n, fixed.conflicts.name())]
+    #[error("bucket {bucket} was created with n={} and conflicts={}, which can't be changed: use another name, or `stator bucket copy`", fixed.n, fixed.conflicts.name())]
     BucketFixed {
         bucket: BucketName,
         /// The existing properties.

@@ -212,7 +212,8 @@ impl FactBase {
             .buckets
             .values()
             .map(|fact| fact.created_at.0.max(fact.last_changes.latest().0));
-        staged.chain(buckets).chain(self.facts.access.stamps())
+        let choices = self.facts.buckets.values().filter_map(|fact| fact.choices.latest());
+        staged.chain(buckets).chain(choices).chain(self.facts.access.stamps())
     }
 
     /// Summarises the facts.

@@ -15,6 +15,7 @@
 //! | `moving` | the change in progress: levels of partitions that move (rule 17) |
 //! | `vote`, `commit` | choosing the next ring by majority (rule 15) |
 //! | `cancel` | ending a change whose new owners are dead (rule 17) |
+//! | `choice` | acknowledging a bucket's `n` and `conflicts` (rule 7) |
 //! | `lifecycle` | dropping buckets (rule 27) |
 //! | `conversion` | making Redis databases strong (rule 28) |
 //! | `versions` | features and the format number during an upgrade (rule 29) |
@@ -27,6 +28,7 @@
 mod access;
 mod admin;
 mod cancel;
+mod choice;
 mod commit;
 mod conversion;
 mod disk;

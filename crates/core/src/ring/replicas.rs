@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::{PlanError, Ring};
-use crate::bucket::{BucketFact, BucketProperties, LastChanges, Moment};
+use crate::bucket::{BucketFact, BucketProperties, Choices, LastChanges, LostChoice, Moment};
 use crate::object::BucketName;
 use crate::quorum::{Level, QuorumSettings};
 
@@ -34,7 +34,8 @@ impl BucketFact {
     ) -> Self {
         let BucketProperties { fixed, mutable } = properties;
         let cluster_replicas = ring.replica_history.map(|_| ring.replicas);
-        Self { fixed, cluster_replicas, created_at, mutable, last_changes }
+        let choices = Choices::default();
+        Self { fixed, cluster_replicas, created_at, mutable, last_changes, choices }
     }
 
     /// The bucket's properties in a ring.
@@ -46,6 +47,24 @@ impl BucketFact {
             fixed.n = if follows_cluster { ring.replicas } else { fixed.n.min(ring.replicas) };
         }
         BucketProperties { fixed, mutable: self.mutable }
+    }
+
+    /// The acknowledged choices that don't hold. An `n` that has changed with `replicas` still holds.
+    pub fn lost_choices(&self, ring: &Ring) -> impl Iterator<Item = LostChoice> + use<> {
+        let actual = self.properties(ring).fixed;
+        let n = self.choices.n.filter(|n| n.value != self.fixed.n && n.value != actual.n);
+        let n = n.map(|n| LostChoice {
+            property: "n",
+            chosen: n.value.to_string(),
+            actual: actual.n.to_string(),
+        });
+        let conflicts = self.choices.conflicts.filter(|rule| rule.value != actual.conflicts);
+        let conflicts = conflicts.map(|rule| LostChoice {
+            property: "conflicts",
+            chosen: rule.value.name().to_owned(),
+            actual: actual.conflicts.name().to_owned(),
+        });
+        n.into_iter().chain(conflicts)
     }
 }
 

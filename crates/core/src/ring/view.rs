@@ -8,7 +8,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use crate::access::Access;
-use crate::bucket::{BucketFact, BucketProperties};
+use crate::bucket::{BucketFact, BucketProperties, LostChoice};
 use crate::collections::NodeSet;
 use crate::feature::{DataFormat, Feature, PeerVersion, supports};
 use crate::identity::NodeId;
@@ -333,6 +333,15 @@ impl View {
     pub fn is_strong_database(&self, database: u8) -> bool {
         self.lifecycles.strong_databases.contains(database)
             || self.ring.as_ref().is_some_and(|ring| ring.strong_databases)
+    }
+
+    /// The acknowledged choices of `n` and `conflicts` that have lost to an earlier creation (rule 7).
+    pub fn lost_choices(&self) -> impl Iterator<Item = (&BucketName, LostChoice)> {
+        self.ring.iter().flat_map(move |ring| {
+            self.buckets.iter().flat_map(move |(name, fact)| {
+                fact.lost_choices(ring).map(move |choice| (name, choice))
+            })
+        })
     }
 
     /// A bucket's properties, or the defaults if it doesn't exist. While `replicas` changes, `n` is the

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use stator_core::bucket::{BucketFact, BucketProperties, LastChanges};
+use stator_core::bucket::{BucketFact, BucketProperties, Choices, LastChanges};
 use stator_core::identity::{BootNumber, ClusterId, NodeId};
 use stator_core::object::context::SealedContext;
 use stator_core::object::{BucketName, Content, Key, Metadata, ObjectKey, Value};
@@ -289,6 +289,7 @@ fn node(id: NodeId, ring: &Arc<Ring>, cache_bytes: u64) -> Driver {
                 created_at,
                 mutable,
                 last_changes: LastChanges::all(created_at),
+                choices: Choices::default(),
             },
         )
     };

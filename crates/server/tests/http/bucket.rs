@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use serde_json::json;
 use stator_core::bucket::{
-    BucketFact, BucketProperties, FixedProperties, LastChanges, MutableProperties, PropertyGroup,
+    BucketFact, BucketProperties, Choices, FixedProperties, LastChanges, MutableProperties,
+    PropertyGroup,
 };
 use stator_core::membership::admin::{AdminError, AdminRequest, AdminResponse};
 use stator_core::object::ConflictRule;
@@ -35,6 +36,7 @@ fn node_with_buckets() -> Arc<Fake> {
                 created_at: stamp,
                 mutable,
                 last_changes: LastChanges::all(stamp),
+                choices: Choices::default(),
             };
             Ok(AdminResponse::Bucket { properties: current(), fact: Some(fact) })
         }

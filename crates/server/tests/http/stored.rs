@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::{Value, json};
-use stator_core::bucket::{BucketFact, FixedProperties, LastChanges, MutableProperties};
+use stator_core::bucket::{BucketFact, Choices, FixedProperties, LastChanges, MutableProperties};
 use stator_core::membership::admin::{AdminError, AdminRequest, MemberState, MemberStatus};
 use stator_core::membership::facts::Addresses;
 use stator_core::object::{ConflictRule, Content, ObjectKey};
@@ -198,6 +198,7 @@ async fn buckets_are_exact_estimated_or_not_counted() {
         created_at: (Stamp::default(), ME),
         mutable: MutableProperties::default(),
         last_changes: LastChanges::all((Stamp::default(), ME)),
+        choices: Choices::default(),
     };
     fake.set_view(|view| {
         view.buckets = Arc::new(BTreeMap::from([(name("late"), fact)]));

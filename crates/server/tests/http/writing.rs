@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use stator_core::bucket::{BucketFact, FixedProperties, LastChanges, MutableProperties};
+use stator_core::bucket::{BucketFact, Choices, FixedProperties, LastChanges, MutableProperties};
 use stator_core::object::{ConflictRule, Content, Metadata, Value};
 use stator_core::protocol::request::{NewValue, Operation, PutRequest, RequestError};
 use stator_core::quorum::{Level, QuorumSettings};
@@ -117,6 +117,7 @@ async fn ttl_comes_from_header_or_bucket() {
             created_at: (Stamp::default(), ME),
             mutable: MutableProperties { ttl, ..MutableProperties::default() },
             last_changes: LastChanges::all((Stamp::default(), ME)),
+            choices: Choices::default(),
         };
         Arc::make_mut(&mut view.buckets).insert(key("b", b"k").bucket().clone(), fact);
     });

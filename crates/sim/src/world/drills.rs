@@ -4,6 +4,7 @@
 
 mod availability;
 mod cancel;
+mod choices;
 mod cold_reads;
 mod collections;
 mod conversion;

@@ -99,7 +99,7 @@ impl World {
     }
 
     /// Runs `action` after `delay`, unless healing has started by then.
-    fn schedule_unless_healing(
+    pub(super) fn schedule_unless_healing(
         &mut self,
         delay: Duration,
         action: impl FnOnce(&mut Self) + Clone + 'static,
@@ -154,6 +154,7 @@ impl World {
             (Some(node), None) => self.request_conversion(node, database),
             (None, _) => {}
         }
+        self.race_for_bucket(&running);
         self.schedule(delay, Event::Operate(OperatorAction::ChangeBuckets));
     }
 

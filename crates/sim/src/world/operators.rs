@@ -294,6 +294,7 @@ impl World {
 
     pub(super) fn on_admin_response(&mut self, id: AdminId, reply: AdminResult) {
         self.record_drop(id, &reply);
+        self.record_choice(id, &reply);
         match &reply {
             Ok(AdminResponse::Committed(_)) => self.stats.committed += 1,
             Ok(AdminResponse::DeclaredDead { names }) => {

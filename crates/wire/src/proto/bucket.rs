@@ -1,13 +1,15 @@
 //! A bucket's properties, including when and on which node it was created and last changed.
 
-use stator_core::bucket::{BucketFact, FixedProperties, LastChanges, MutableProperties};
+use stator_core::bucket::{
+    BucketFact, Choice, Choices, FixedProperties, LastChanges, MutableProperties,
+};
 use stator_core::identity::NodeId;
 use stator_core::time::Stamp;
 
 use super::code::Code;
 use super::field::{Field, positive_byte, required};
 use super::generated::common::Span;
-use super::generated::peer::{BucketFactMessage, MomentMessage};
+use super::generated::peer::{BucketFactMessage, ChoiceMessage, MomentMessage};
 use crate::error::WireError;
 
 impl From<(Stamp, NodeId)> for MomentMessage {
@@ -35,6 +37,19 @@ fn last_changes(
     Ok(changes)
 }
 
+fn choice_message<T>(choice: Option<Choice<T>>, encode: fn(T) -> u32) -> Option<ChoiceMessage> {
+    choice.map(|Choice { at, value }| ChoiceMessage { at: Some(at.into()), value: encode(value) })
+}
+
+fn choice<T>(
+    field: Field,
+    message: Option<ChoiceMessage>,
+    decode: fn(Field, u32) -> Result<T, WireError>,
+) -> Result<Option<Choice<T>>, WireError> {
+    let Some(ChoiceMessage { at, value }) = message else { return Ok(None) };
+    Ok(Some(Choice { at: moment(field, at)?, value: decode(field, value)? }))
+}
+
 impl From<&BucketFact> for BucketFactMessage {
     fn from(fact: &BucketFact) -> Self {
         Self {
@@ -50,6 +65,8 @@ impl From<&BucketFact> for BucketFactMessage {
                 Some(_) => Vec::new(),
                 None => fact.last_changes.0.map(MomentMessage::from).into(),
             },
+            chosen_n: choice_message(fact.choices.n, u32::from),
+            chosen_conflicts: choice_message(fact.choices.conflicts, Code::code),
         }
     }
 }
@@ -73,6 +90,14 @@ impl TryFrom<BucketFactMessage> for BucketFact {
                 max_siblings: fact.max_siblings,
             },
             last_changes: last_changes(fact.changed_at, fact.parts)?,
+            choices: Choices {
+                n: choice("bucket_fact.chosen_n", fact.chosen_n, positive_byte)?,
+                conflicts: choice(
+                    "bucket_fact.chosen_conflicts",
+                    fact.chosen_conflicts,
+                    Code::from_code,
+                )?,
+            },
         })
     }
 }

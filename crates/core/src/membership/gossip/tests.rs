@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::access::{Access, User, UserEntry, UserName};
-use crate::bucket::{FixedProperties, LastChanges, MutableProperties};
+use crate::bucket::{Choices, FixedProperties, LastChanges, MutableProperties};
 use crate::feature::DataFormat;
 use crate::identity::{BootNonce, BootNumber};
 use crate::lifecycle::{Converting, Databases};
@@ -85,6 +85,7 @@ fn bucket_fact(created_at: Moment, changed_at: Moment) -> BucketFact {
         created_at,
         mutable,
         last_changes: LastChanges::all(changed_at),
+        choices: Choices::default(),
     }
 }
 

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Membership;
-use super::spread::{PushQuorum, PushWaiter};
+use super::spread::{NextStep, PushQuorum, PushWaiter};
 use crate::bucket::{
-    BucketFact, BucketProperties, FixedProperties, LastChanges, MutableProperties, PropertyGroup,
+    BucketFact, BucketProperties, Choice, Choices, FixedProperties, LastChanges, MutableProperties,
+    PropertyGroup,
 };
 use crate::feature::Feature;
 use crate::identity::NodeId;
@@ -22,17 +23,18 @@ use crate::ring::{Ring, StagedChange};
 use crate::time::{Deadline, Stamp};
 
 /// How long an operator waits for a majority to receive a staged change.
-const PUSH_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const PUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a change of properties waits for members beyond a majority, since the client's next put may go to any.
 const SLOW_MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The properties that an operator wants for a bucket.
-struct BucketRequest {
-    bucket: BucketName,
-    n: Option<u8>,
-    conflicts: Option<ConflictRule>,
-    mutable: MutableProperties,
-    groups: Vec<PropertyGroup>,
+#[derive(Debug)]
+pub(super) struct BucketRequest {
+    pub(super) bucket: BucketName,
+    pub(super) n: Option<u8>,
+    pub(super) conflicts: Option<ConflictRule>,
+    pub(super) mutable: MutableProperties,
+    pub(super) groups: Vec<PropertyGroup>,
 }
 
 /// Facts to push to the members, and the response to send once enough of them have acknowledged.
@@ -67,7 +69,9 @@ impl Membership {
             AdminRequest::Bucket(bucket) => return self.bucket(&bucket).map(Some),
             // After a forced recovery, the removed nodes still have a majority of their old ring.
             _ if self.expulsion.is_some() => return Err(AdminError::NotMember),
-            AdminRequest::Buckets => return self.list_buckets(id, deadline, None).map(|()| None),
+            AdminRequest::Buckets => {
+                return self.list_buckets(id, deadline, NextStep::List).map(|()| None);
+            }
             AdminRequest::DropBucket(bucket) => {
                 return self.start_drop(id, bucket, deadline).map(|()| None);
             }
@@ -127,10 +131,14 @@ impl Membership {
             AdminRequest::Cancel(version) => self.cancel(version)?,
             AdminRequest::Discard => self.discard()?,
             AdminRequest::SetBucket { bucket, n, conflicts, mutable, groups } => {
-                quorum = PushQuorum::Majority {
-                    all_live_until: self.now.instant.after(SLOW_MEMBER_TIMEOUT),
-                };
-                self.set_bucket(BucketRequest { bucket, n, conflicts, mutable, groups })?
+                let request = BucketRequest { bucket, n, conflicts, mutable, groups };
+                self.require_majority(self.member_ring()?)?;
+                if n.is_some() || conflicts.is_some() {
+                    self.start_choice(id, request, deadline)?;
+                } else {
+                    self.set_bucket(id, &request, deadline)?;
+                }
+                return Ok(None);
             }
         };
         let deadline = deadline.at().min(self.now.instant.after(PUSH_TIMEOUT));
@@ -197,18 +205,47 @@ impl Membership {
         self.merge_facts(&facts.for_buckets(buckets.into_iter().map(fact).collect()));
     }
 
-    fn set_bucket(&self, request: BucketRequest) -> Result<AdminUpdate, AdminError> {
+    /// Applies a request, and responds once a majority has saved the result. Its `n` and `conflicts` count as
+    /// acknowledged from here on, so the members must have confirmed them (see `choice`).
+    pub(super) fn set_bucket(
+        &mut self,
+        requester: AdminId,
+        request: &BucketRequest,
+        deadline: Deadline,
+    ) -> Result<(), AdminError> {
+        let mut fact = self.changed_bucket(request)?;
+        let at = self.mint();
+        fact.choices.merge(&Choices {
+            n: request.n.map(|_| Choice { at, value: fact.fixed.n }),
+            conflicts: request.conflicts.map(|value| Choice { at, value }),
+        });
+        let now = self.now.instant;
+        let waiter = PushWaiter {
+            requester,
+            response: AdminResponse::BucketSet(fact.properties(self.member_ring()?)),
+            quorum: PushQuorum::Majority { all_live_until: now.after(SLOW_MEMBER_TIMEOUT) },
+            deadline: deadline.at().min(now.after(PUSH_TIMEOUT)),
+        };
+        self.push(self.bucket_facts(&request.bucket, &fact), waiter);
+        Ok(())
+    }
+
+    pub(super) fn bucket_facts(&self, bucket: &BucketName, fact: &BucketFact) -> Facts {
+        self.facts.facts().for_buckets([(bucket.clone(), *fact)].into())
+    }
+
+    /// Checks a request, and returns the bucket as the request would leave it.
+    pub(super) fn changed_bucket(&self, request: &BucketRequest) -> Result<BucketFact, AdminError> {
         let ring = self.member_ring()?;
-        self.require_majority(ring)?;
-        check_strong(&request)?;
+        check_strong(request)?;
         let at = self.mint();
         let mut fact = if let Some(fact) = self.facts.facts().buckets.get(&request.bucket).copied()
         {
-            check_unchanged(&request, fact.properties(ring).fixed)?;
+            check_unchanged(request, fact.properties(ring).fixed)?;
             fact
         } else {
             let properties = BucketProperties {
-                fixed: fixed_properties(&request, ring)?,
+                fixed: fixed_properties(request, ring)?,
                 mutable: request.mutable,
             };
             // This node may have missed the bucket's creation, so its defaults must lose to any setting.
@@ -225,9 +262,7 @@ impl Membership {
                 self.require_regions()?;
             }
         }
-        let response = AdminResponse::BucketSet(properties);
-        let facts = self.facts.facts().for_buckets([(request.bucket, fact)].into());
-        Ok((facts, response))
+        Ok(fact)
     }
 
     /// Fails unless a majority is reachable. Without this check, both sides of a split could create the same

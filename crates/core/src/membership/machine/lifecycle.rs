@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::Membership;
-use super::spread::{PushQuorum, PushWaiter};
+use super::spread::{NextStep, PushQuorum, PushWaiter};
 use crate::feature::Feature;
 use crate::identity::NodeId;
 use crate::membership::admin::{AdminError, AdminId, AdminResponse};
@@ -36,24 +36,21 @@ impl Membership {
     ) -> Result<(), AdminError> {
         self.require_majority(self.member_ring()?)?;
         self.require_lifecycle_support()?;
-        self.list_buckets(requester, deadline, Some(bucket))
+        self.list_buckets(requester, deadline, NextStep::Drop(bucket, deadline))
     }
 
-    /// Drops a bucket. `in_sync` are the members that have the same buckets as this node.
+    /// Drops a bucket. `answered` are the members whose buckets this node has merged.
     pub(super) fn drop_bucket(
         &mut self,
         requester: AdminId,
         bucket: BucketName,
-        in_sync: &BTreeSet<NodeId>,
+        answered: &BTreeSet<NodeId>,
         deadline: Deadline,
     ) {
-        let is_majority = self.ring_as_member().is_some_and(|ring| {
-            ring.members.keys().filter(|node| in_sync.contains(node)).count() >= ring.majority()
-        });
-        if !is_majority {
+        if !self.is_majority(answered) {
             return self.reply(
                 requester,
-                Err(AdminError::NoMajority { names: self.missing_members(in_sync) }),
+                Err(AdminError::NoMajority { names: self.missing_members(answered) }),
             );
         }
         if !self.facts.facts().buckets.contains_key(&bucket) {

@@ -20,7 +20,8 @@ use crate::membership::effect::{MembershipEffect, MembershipObservation};
 use crate::membership::facts::{Facts, FactsDigest};
 use crate::ring::{Ring, RingVersion};
 use crate::time::{Deadline, Instant};
-use buckets::BucketListing;
+use buckets::RunningQuery;
+pub(super) use buckets::{BucketQuery, NextStep};
 
 /// One gossip round in this many also goes to an unreachable node.
 const ROUNDS_PER_DOWN_PROBE: u32 = 10;
@@ -57,7 +58,7 @@ pub(super) struct Push {
 pub(super) struct Pushes {
     last_number: u64,
     in_flight: BTreeMap<u64, Push>,
-    listings: BTreeMap<u64, BucketListing>,
+    queries: BTreeMap<u64, RunningQuery>,
 }
 
 impl Pushes {
@@ -66,14 +67,14 @@ impl Pushes {
         if let Some(push) = self.in_flight.get_mut(&number) {
             push.acked_by.insert(from);
         }
-        if let Some(listing) = self.listings.get_mut(&number) {
-            listing.on_ack(from);
+        if let Some(query) = self.queries.get_mut(&number) {
+            query.on_ack(from);
         }
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let pushes = self.in_flight.values().map(|push| push.waiter.deadline);
-        pushes.chain(self.listings.values().map(BucketListing::deadline)).min()
+        pushes.chain(self.queries.values().filter_map(RunningQuery::next_deadline)).min()
     }
 }
 
@@ -188,7 +189,6 @@ impl Membership {
         if !self.check_digest(digest) {
             return;
         }
-        self.compare_buckets(from, digest.buckets);
         let facts = self.facts.delta_for(digest);
         let wants = self.facts.is_behind(digest).then(|| self.facts.digest());
         if wants.is_some() || facts != Facts::default() {
@@ -206,6 +206,7 @@ impl Membership {
         }
         self.merge_facts(&facts);
         let Some(wants) = wants else { return };
+        self.pushes.queries.values_mut().for_each(|query| query.on_answer(from));
         if !self.check_digest(&wants) {
             return;
         }
@@ -305,12 +306,12 @@ impl Membership {
         for (to, number) in unacked {
             self.send_push(to, number);
         }
-        self.retry_listings();
+        self.retry_queries();
     }
 
     /// Responds to the operators whose pushes have reached their quorum or deadline.
     pub(super) fn finish_pushes(&mut self) {
-        self.advance_listings();
+        self.advance_queries();
         let now = self.now.instant;
         let has_users = self.facts.facts().access.is_enforced();
         let is_finished = |push: &Push| {

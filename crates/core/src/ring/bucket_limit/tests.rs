@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::bucket::{BucketFact, BucketProperties, LastChanges};
+use crate::bucket::{BucketFact, BucketProperties, Choices, LastChanges};
 use crate::identity::NodeId;
 use crate::time::Stamp;
 
@@ -22,6 +22,7 @@ fn view(names: &[&str]) -> View {
                 created_at,
                 mutable,
                 last_changes: LastChanges::all(created_at),
+                choices: Choices::default(),
             },
         )
     };

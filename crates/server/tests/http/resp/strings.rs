@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use stator_core::bucket::{BucketFact, FixedProperties, LastChanges, MutableProperties};
+use stator_core::bucket::{BucketFact, Choices, FixedProperties, LastChanges, MutableProperties};
 use stator_core::object::ConflictRule;
 use stator_core::protocol::request::NewValue;
 use stator_core::protocol::request::Operation;
@@ -162,6 +162,7 @@ async fn bucket_ttl_applies_to_values() {
             created_at: (Stamp::default(), ME),
             mutable: MutableProperties { ttl, ..MutableProperties::default() },
             last_changes: LastChanges::all((Stamp::default(), ME)),
+            choices: Choices::default(),
         };
         Arc::make_mut(&mut view.buckets).insert(key("redis.0", b"k").bucket().clone(), fact);
     });

@@ -1305,6 +1305,17 @@ pub(crate) struct BucketFactMessage {
     pub(crate) parts: ::prost::alloc::vec::Vec<MomentMessage>,
     #[prost(uint32, tag = "9")]
     pub(crate) cluster_replicas: u32,
+    #[prost(message, optional, tag = "10")]
+    pub(crate) chosen_n: ::core::option::Option<ChoiceMessage>,
+    #[prost(message, optional, tag = "11")]
+    pub(crate) chosen_conflicts: ::core::option::Option<ChoiceMessage>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub(crate) struct ChoiceMessage {
+    #[prost(message, optional, tag = "1")]
+    pub(crate) at: ::core::option::Option<MomentMessage>,
+    #[prost(uint32, tag = "2")]
+    pub(crate) value: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct MomentMessage {

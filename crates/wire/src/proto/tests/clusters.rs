@@ -10,7 +10,9 @@ use proptest::sample::{Index, select};
 use stator_core::access::{
     Access, Grant, Limits, PasswordHash, Permission, Scope, Secret, SecretId, User, UserEntry,
 };
-use stator_core::bucket::{BucketFact, FixedProperties, LastChanges, Moment, MutableProperties};
+use stator_core::bucket::{
+    BucketFact, Choices, FixedProperties, LastChanges, Moment, MutableProperties,
+};
 use stator_core::feature::DataFormat;
 use stator_core::identity::{BootNonce, BootNumber, ClusterId, NodeId};
 use stator_core::lifecycle::Databases;
@@ -170,7 +172,8 @@ pub(super) fn bucket_fact() -> impl Strategy<Value = BucketFact> {
         [moment(), moment(), moment(), moment(), moment()].prop_map(LastChanges),
     ];
     (fixed, moment(), mutable, changed).prop_map(|(fixed, created_at, mutable, last_changes)| {
-        BucketFact { cluster_replicas: None, fixed, created_at, mutable, last_changes }
+        let choices = Choices::default();
+        BucketFact { cluster_replicas: None, fixed, created_at, mutable, last_changes, choices }
     })
 }
 

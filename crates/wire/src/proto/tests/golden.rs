@@ -12,12 +12,13 @@ use std::time::Duration;
 
 use proptest::strategy::ValueTree;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
-use stator_core::bucket::BucketFact;
+use stator_core::bucket::{BucketFact, Choice, Choices};
 use stator_core::encoded::EncodedState;
 use stator_core::identity::{BootNonce, BootNumber, ClusterId, NodeId};
 use stator_core::lifecycle::{Conversion, ConversionFact, Databases};
 use stator_core::membership::facts::{Facts, NodeFact, StagedFact};
 use stator_core::merkle::TreeSum;
+use stator_core::object::ConflictRule;
 use stator_core::object::Generation;
 use stator_core::object::ObjectState;
 use stator_core::protocol::changes::{ChangeEntry, ChangesPage, Fingerprint, Offset};
@@ -311,6 +312,17 @@ fn scaling_messages(golden: &mut Golden) {
     golden.add_sample("facts, replicas and rebalance", facts, encode_facts, decode_facts);
 }
 
+fn bucket_choices(golden: &mut Golden) {
+    let fact = first_sample(clusters::bucket_fact());
+    let choices = Choices {
+        n: Some(Choice { at: fact.created_at, value: 2 }),
+        conflicts: Some(Choice { at: fact.created_at, value: ConflictRule::LastWriteWins }),
+    };
+    let buckets = [(key().bucket().clone(), BucketFact { choices, ..fact })].into();
+    let facts = Facts { buckets, ..Facts::default() };
+    golden.add_sample("facts, choices of a bucket", facts, encode_facts, decode_facts);
+}
+
 #[test]
 fn encodings_match_golden_file() {
     let mut golden = Golden::default();
@@ -320,6 +332,7 @@ fn encodings_match_golden_file() {
     backup_responses(&mut golden);
     newer_fields(&mut golden);
     scaling_messages(&mut golden);
+    bucket_choices(&mut golden);
 
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/src/proto/tests/golden.txt");
     if std::env::var_os("UPDATE_GOLDEN").is_some() {

@@ -1,12 +1,10 @@
-//! Lists all buckets. Every member is queried, because gossip may not have spread recently created buckets
-//! yet.
+//! Asks the members for their buckets, because gossip may not have spread recently created ones yet.
 //!
-//! The query has two steps, which work with nodes of every version. First the member acknowledges an empty
-//! push, which proves that its later messages are newer than the request. Then a probe with a wrong
-//! fingerprint makes it send its digest. If its buckets differ from this node's, the two nodes reconcile, and
-//! it is probed again.
+//! A query has two steps, which work with nodes of every version. First the member acknowledges a push, which
+//! proves that its later messages are newer than the request. Then it gets a digest that seems to have news. It
+//! responds with a delta that requests them, and that has all its buckets unless they equal this node's.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Membership;
@@ -14,48 +12,62 @@ use crate::identity::NodeId;
 use crate::membership::MembershipMessage;
 use crate::membership::admin::{AdminError, AdminId, AdminResponse};
 use crate::membership::facts::Facts;
+use crate::membership::machine::choice::PendingChoice;
 use crate::object::BucketName;
 use crate::time::{Deadline, Instant};
 
-/// How long to wait for members. The response lists those that timed out.
+/// How long a listing or a drop waits for members. The response lists those that timed out.
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
-/// The maximum number of probes to a member per heartbeat round. Two nodes normally converge in one or two
-/// exchanges.
-const MAX_PROBES_PER_ROUND: u8 = 4;
 
-/// A request for all buckets, identified by the number of its push.
+/// What a request does once the members have answered.
 #[derive(Debug)]
-pub(super) struct BucketListing {
-    requester: AdminId,
-    deadline: Instant,
+pub(in super::super) enum NextStep {
+    List,
+    Drop(BucketName, Deadline),
+    Choose(Box<PendingChoice>),
+}
+
+/// A query of the members, identified by the number of its push.
+#[derive(Debug)]
+pub(in super::super) struct BucketQuery {
+    pub(in super::super) requester: AdminId,
+    pub(in super::super) next_step: NextStep,
+    /// Facts that each member saves before it answers.
+    pub(in super::super) facts: Facts,
+    /// Members that the query waits for even if a majority has answered, unless they are down.
+    pub(in super::super) awaited: BTreeSet<NodeId>,
+    /// When the query stops waiting for `awaited`.
+    pub(in super::super) awaits_until: Instant,
+    /// When the query stops waiting for a majority. `None` if it needs none.
+    pub(in super::super) majority_until: Option<Instant>,
+}
+
+#[derive(Debug)]
+pub(super) struct RunningQuery {
+    query: BucketQuery,
     /// Members that have acknowledged the push.
-    acked: BTreeMap<NodeId, ProbeState>,
-    /// Members that know the same buckets as this node.
-    in_sync: BTreeSet<NodeId>,
-    /// The bucket to drop once the members are in sync, and the deadline for the drop.
-    to_drop: Option<(BucketName, Deadline)>,
+    acked: BTreeSet<NodeId>,
+    /// Members that were sent a digest since the last heartbeat round.
+    asked: BTreeSet<NodeId>,
+    /// Members whose buckets this node has merged, and this node itself.
+    answered: BTreeSet<NodeId>,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct ProbeState {
-    is_due: bool,
-    /// How many probes may be sent before the next heartbeat.
-    remaining: u8,
-}
-
-impl Default for ProbeState {
-    fn default() -> Self {
-        Self { is_due: true, remaining: MAX_PROBES_PER_ROUND }
-    }
-}
-
-impl BucketListing {
-    pub(super) const fn deadline(&self) -> Instant {
-        self.deadline
+impl RunningQuery {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let awaits_until = (!self.query.awaited.is_empty()).then_some(self.query.awaits_until);
+        awaits_until.into_iter().chain(self.query.majority_until).min()
     }
 
     pub(super) fn on_ack(&mut self, from: NodeId) {
-        self.acked.entry(from).or_default();
+        self.acked.insert(from);
+    }
+
+    /// Records that a member's response to a digest was merged.
+    pub(super) fn on_answer(&mut self, from: NodeId) {
+        if self.acked.contains(&from) {
+            self.answered.insert(from);
+        }
     }
 }
 
@@ -65,109 +77,111 @@ impl Membership {
         &mut self,
         requester: AdminId,
         deadline: Deadline,
-        to_drop: Option<BucketName>,
+        next_step: NextStep,
     ) -> Result<(), AdminError> {
-        if self.ring_as_member().is_none() {
-            return Err(AdminError::NotMember);
-        }
-        self.pushes.last_number += 1;
-        let number = self.pushes.last_number;
-        let to_drop = to_drop.map(|bucket| (bucket, deadline));
-        let deadline = deadline.at().min(self.now.instant.after(LIST_TIMEOUT));
-        let (acked, in_sync) = (BTreeMap::new(), [self.config.me].into());
-        self.pushes
-            .listings
-            .insert(number, BucketListing { requester, deadline, acked, in_sync, to_drop });
-        for peer in self.ring_peers() {
-            self.request_buckets(peer, number);
-        }
+        self.query_buckets(BucketQuery {
+            requester,
+            next_step,
+            facts: Facts::default(),
+            awaited: self.member_ring()?.members.keys().copied().collect(),
+            awaits_until: deadline.at().min(self.now.instant.after(LIST_TIMEOUT)),
+            majority_until: None,
+        });
         Ok(())
     }
 
-    fn request_buckets(&mut self, to: NodeId, number: u64) {
-        let facts = Box::new(Facts::default());
-        self.send(to, MembershipMessage::Push { number, facts });
+    pub(in super::super) fn query_buckets(&mut self, query: BucketQuery) {
+        self.pushes.last_number += 1;
+        let number = self.pushes.last_number;
+        let running = RunningQuery {
+            query,
+            acked: BTreeSet::new(),
+            asked: BTreeSet::new(),
+            answered: [self.config.me].into(),
+        };
+        self.pushes.queries.insert(number, running);
+        self.push_query(number);
     }
 
-    /// Compares a member's bucket hash with the local one. If they differ, the member is probed again after
-    /// the gossip exchange that is already under way.
-    pub(super) fn compare_buckets(&mut self, from: NodeId, theirs: u64) {
-        if self.pushes.listings.is_empty() {
-            return;
-        }
-        let is_in_sync = theirs == self.facts.digest().buckets;
-        for listing in self.pushes.listings.values_mut() {
-            let Some(probes) = listing.acked.get_mut(&from) else { continue };
-            if is_in_sync {
-                listing.in_sync.insert(from);
-            } else {
-                probes.is_due = true;
-            }
+    /// Sends a query's push to the peers that have not acknowledged it.
+    fn push_query(&mut self, number: u64) {
+        let running = &self.pushes.queries[&number];
+        let facts = Box::new(running.query.facts.clone());
+        let mut peers = self.ring_peers();
+        peers.retain(|peer| !running.acked.contains(peer));
+        for peer in peers {
+            self.send(peer, MembershipMessage::Push { number, facts: facts.clone() });
         }
     }
 
     /// Retries the members that have not responded.
-    pub(super) fn retry_listings(&mut self) {
-        let peers = self.ring_peers();
-        let mut retries = Vec::new();
-        for (&number, listing) in &mut self.pushes.listings {
-            listing.acked.values_mut().for_each(|probes| *probes = ProbeState::default());
-            let unacked = peers.iter().filter(|peer| !listing.acked.contains_key(peer));
-            retries.extend(unacked.map(|&peer| (peer, number)));
-        }
-        for (peer, number) in retries {
-            self.request_buckets(peer, number);
+    pub(super) fn retry_queries(&mut self) {
+        self.pushes.queries.values_mut().for_each(|running| running.asked.clear());
+        let numbers: Vec<u64> = self.pushes.queries.keys().copied().collect();
+        for number in numbers {
+            self.push_query(number);
         }
     }
 
-    /// Sends the probes that are due, and completes the finished listings.
-    pub(super) fn advance_listings(&mut self) {
-        if self.pushes.listings.is_empty() {
-            return;
+    /// Sends the digests that are due, and continues the requests whose queries have finished.
+    pub(super) fn advance_queries(&mut self) {
+        // A request may start another query, which a sole member finishes at once.
+        while let Some(RunningQuery { query, answered, .. }) = self.take_finished_query() {
+            let requester = query.requester;
+            match query.next_step {
+                NextStep::List => self.reply_with_buckets(requester, &answered),
+                NextStep::Drop(bucket, deadline) => {
+                    self.drop_bucket(requester, bucket, &answered, deadline);
+                }
+                NextStep::Choose(choice) => self.continue_choice(requester, *choice, answered),
+            }
         }
         let mut due = BTreeSet::new();
-        for listing in self.pushes.listings.values_mut() {
-            let BucketListing { acked, in_sync, .. } = listing;
-            let divergent = acked.iter_mut().filter(|(node, _)| !in_sync.contains(node));
-            for (&node, probes) in
-                divergent.filter(|(_, probes)| probes.is_due && probes.remaining > 0)
-            {
-                *probes = ProbeState { is_due: false, remaining: probes.remaining - 1 };
-                due.insert(node);
-            }
+        for RunningQuery { acked, asked, answered, .. } in self.pushes.queries.values_mut() {
+            due.extend(acked.difference(answered).copied().filter(|&node| asked.insert(node)));
         }
-        let wrong_fingerprint = !self.facts.fingerprint();
         for node in due {
-            self.send(node, MembershipMessage::Probe { fingerprint: wrong_fingerprint });
-        }
-        let now = self.now.instant;
-        let is_finished =
-            |listing: &BucketListing| now >= listing.deadline || self.is_listing_complete(listing);
-        let finished: Vec<u64> = (self.pushes.listings.iter())
-            .filter(|(_, listing)| is_finished(listing))
-            .map(|(&number, _)| number)
-            .collect();
-        for number in finished {
-            let Some(listing) = self.pushes.listings.remove(&number) else { continue };
-            if let Some((bucket, deadline)) = listing.to_drop {
-                self.drop_bucket(listing.requester, bucket, &listing.in_sync, deadline);
-                continue;
-            }
-            let facts = self.facts.facts();
-            let buckets = facts.buckets.iter().filter_map(|(name, fact)| {
-                Some((name.clone(), fact.properties(facts.ring.as_ref()?)))
-            });
-            let response = AdminResponse::Buckets {
-                buckets: buckets.collect(),
-                unreachable: self.missing_members(&listing.in_sync),
-            };
-            self.reply(listing.requester, Ok(response));
+            let mut digest = self.facts.digest();
+            // A member whose facts match the digest wouldn't respond.
+            digest.staged = !digest.staged;
+            self.send(node, MembershipMessage::Digest(digest));
         }
     }
 
-    /// Whether every member that is up knows the same buckets as this node.
-    fn is_listing_complete(&self, listing: &BucketListing) -> bool {
-        let mut members = self.facts.ring().into_iter().flat_map(|ring| ring.members.keys());
-        members.all(|node| listing.in_sync.contains(node) || self.is_down(*node))
+    fn take_finished_query(&mut self) -> Option<RunningQuery> {
+        for RunningQuery { query, .. } in self.pushes.queries.values_mut() {
+            if self.now.instant >= query.awaits_until {
+                query.awaited.clear();
+            }
+        }
+        let mut queries = self.pushes.queries.iter();
+        let (&number, _) = queries.find(|(_, running)| self.is_query_finished(running))?;
+        self.pushes.queries.remove(&number)
+    }
+
+    fn is_query_finished(&self, RunningQuery { query, answered, .. }: &RunningQuery) -> bool {
+        let needs_majority = query.majority_until.is_some_and(|until| self.now.instant < until);
+        query.awaited.difference(answered).all(|&node| self.is_down(node))
+            && (!needs_majority || self.is_majority(answered))
+    }
+
+    /// Whether `nodes` include a majority of the members, and this node is one.
+    pub(in super::super) fn is_majority(&self, nodes: &BTreeSet<NodeId>) -> bool {
+        self.ring_as_member().is_some_and(|ring| {
+            ring.members.keys().filter(|node| nodes.contains(node)).count() >= ring.majority()
+        })
+    }
+
+    fn reply_with_buckets(&mut self, requester: AdminId, answered: &BTreeSet<NodeId>) {
+        let facts = self.facts.facts();
+        let buckets = facts
+            .buckets
+            .iter()
+            .filter_map(|(name, fact)| Some((name.clone(), fact.properties(facts.ring.as_ref()?))));
+        let response = AdminResponse::Buckets {
+            buckets: buckets.collect(),
+            unreachable: self.missing_members(answered),
+        };
+        self.reply(requester, Ok(response));
     }
 }

@@ -208,6 +208,38 @@ fn earlier_bucket_creation_wins() {
 }
 
 #[test]
+fn sole_member_acknowledges_choice() {
+    let mut world = World::cluster(1, 1);
+    let started_at = world.now;
+    let result = world.call(id(1), set(carts(), None, Some(ConflictRule::LastWriteWins)));
+    assert!(matches!(result, Ok(AdminResponse::BucketSet(_))), "{result:?}");
+    assert!(world.now.since(started_at) < Duration::from_millis(200), "it waits for no heartbeat");
+}
+
+#[test]
+fn choice_creates_nothing_in_a_split_that_is_not_detected_yet() {
+    let mut world = World::cluster(1, 3);
+    world.split(&[1], &[2, 3]);
+    let result = world.call(id(1), set(carts(), None, Some(ConflictRule::LastWriteWins)));
+    assert_refused(&result, |error| matches!(error, AdminError::NoMajority { .. }));
+    assert!(world.facts(id(1)).buckets.is_empty());
+}
+
+/// The members never have the same buckets for long, so a query must not wait for that.
+#[test]
+fn choice_is_acknowledged_while_other_buckets_are_created() {
+    let mut world = World::cluster(1, 3);
+    let request = world.submit(id(1), set(carts(), Some(2), None));
+    for number in 0..500_u64 {
+        let bucket = BucketName::new(number.to_string().into()).expect("a name");
+        let created = [(bucket, crate::object::Generation::FIRST)].into();
+        world.step(id(1 + number % 3), MembershipInput::BucketsCreated(created));
+        world.run(Duration::from_millis(1));
+    }
+    assert!(world.response(request).is_some_and(Result::is_ok));
+}
+
+#[test]
 fn impossible_buckets_are_refused() {
     let mut world = World::cluster(1, 3);
     assert_refused(&world.call(id(1), set(carts(), Some(0), None)), is_invalid);
