@@ -199,7 +199,7 @@ impl Db<'_> {
     ) -> Result<bool, Error> {
         if current.value.is_some()
             && let Some(expires_at) = expires_at
-            && self.has_passed(expires_at)?
+            && self.has_passed(&key, expires_at)?
         {
             if current.is_mergeable() {
                 return self.delete(key, None).await.map(|_| true);
@@ -309,9 +309,9 @@ impl Db<'_> {
 
     /// Whether `expiry` has passed, which turns a write into a delete. Fails if other nodes' clocks disagree,
     /// so that one fast clock can't delete data.
-    fn has_passed(&self, expiry: WallTime) -> Result<bool, Error> {
+    fn has_passed(&self, key: &ObjectKey, expiry: WallTime) -> Result<bool, Error> {
         let now = self.now();
-        if expiry <= now && self.node.view().is_disputed(expiry, now) {
+        if expiry <= now && self.node.view().is_disputed_in(key.bucket(), expiry, now) {
             return Err(RequestError::ClocksDisagree.into());
         }
         Ok(expiry <= now)
@@ -321,7 +321,7 @@ impl Db<'_> {
     fn content(&self, key: &ObjectKey, bytes: Bytes, expiry: Expiry) -> Result<Content, Error> {
         self.check_size(bytes.len())?;
         Ok(match self.expires_at(key.bucket(), expiry) {
-            Some(at) if self.has_passed(at)? => Content::Tombstone,
+            Some(at) if self.has_passed(key, at)? => Content::Tombstone,
             expires_at => Content::Value(Value {
                 bytes,
                 metadata: Metadata { expires_at, ..Metadata::default() },

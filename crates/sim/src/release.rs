@@ -73,6 +73,7 @@ impl Release {
             let view = Arc::make_mut(view);
             (view.clock, view.system_clocks, view.dissenting_clock) =
                 (ClusterClock::SYSTEM, None, None);
+            view.has_reached_only_minority = false;
         }
     }
 

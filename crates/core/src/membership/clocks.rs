@@ -35,6 +35,7 @@ pub struct Clocks {
     origin: Option<ClockOrigin>,
     has_had_majority: bool,
     has_majority: bool,
+    has_had_region_majority: bool,
     /// The measurements published in the view, including this node's. Only updated for changes above
     /// [`RESOLUTION`].
     published: Arc<BTreeMap<NodeId, ClockOrigin>>,
@@ -100,14 +101,7 @@ impl Clocks {
             return;
         }
 
-        let vote = |member: &NodeId| {
-            if *member == me {
-                return Some(own);
-            }
-            let (origin, at) = self.peers.get(member)?.measurement?;
-            (system.instant.since(at) <= MAX_AGE).then_some(origin)
-        };
-        let majority = majority_time(members.iter().filter_map(vote).collect(), members.len());
+        let majority = self.agreed_time(system, me, members);
         self.has_majority = majority.is_some();
         self.has_had_majority |= self.has_majority;
         let next = match majority {
@@ -118,6 +112,24 @@ impl Clocks {
         if self.origin.is_none_or(|origin| origin.distance(next) > RESOLUTION) {
             self.origin = Some(next);
         }
+    }
+
+    /// Notes whether most members of this node's region agree on the time. One clock alone proves nothing.
+    pub fn compare_region(&mut self, system: Now, me: NodeId, region: &[NodeId]) {
+        self.has_had_region_majority |=
+            region.len() >= 2 && self.agreed_time(system, me, region).is_some();
+    }
+
+    /// The time on which a majority of `members` agrees, by recent measurements.
+    fn agreed_time(&self, system: Now, me: NodeId, members: &[NodeId]) -> Option<ClockOrigin> {
+        let vote = |member: &NodeId| {
+            if *member == me {
+                return Some(ClockOrigin::from_now(system));
+            }
+            let (origin, at) = self.peers.get(member)?.measurement?;
+            (system.instant.since(at) <= MAX_AGE).then_some(origin)
+        };
+        majority_time(members.iter().filter_map(vote).collect(), members.len())
     }
 
     fn publish(&mut self, me: NodeId, own: ClockOrigin) {
@@ -161,6 +173,10 @@ impl Clocks {
 
     pub const fn has_had_majority(&self) -> bool {
         self.has_had_majority
+    }
+
+    pub const fn has_had_region_majority(&self) -> bool {
+        self.has_had_region_majority
     }
 }
 

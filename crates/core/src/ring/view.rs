@@ -30,6 +30,7 @@ pub enum Suspicion {
 
 /// The cluster as one node sees it at one moment.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub struct View {
     pub me: NodeId,
     /// The newest known ring, or `None` until the node has founded or joined a cluster.
@@ -62,8 +63,11 @@ pub struct View {
     /// The latest measurement of each node's system clock. `None` if the view was not built by membership, in
     /// which case the local clock is trusted.
     pub system_clocks: Option<Arc<BTreeMap<NodeId, ClockOrigin>>>,
-    /// The slowest clock of any live member. Set only while no majority of the clocks agrees.
+    /// The slowest clock of any live member. Set only while no majority of the clocks agrees. Strong keys use
+    /// [`Self::strong_dissent`] instead.
     pub dissenting_clock: Option<ClockOrigin>,
+    /// Whether this node has heard the clocks of only a minority of the members since it started.
+    pub has_reached_only_minority: bool,
     /// How far this node's clock is behind its fastest peer's. Zero once a majority has agreed on the time.
     pub clock_lag: Duration,
     /// The latest time from which this node's clock was set back. Older writes may have stamps up to it.
@@ -95,6 +99,7 @@ impl View {
             clock: ClusterClock::SYSTEM,
             system_clocks: None,
             dissenting_clock: None,
+            has_reached_only_minority: false,
             clock_lag: Duration::ZERO,
             set_back_from: WallTime::default(),
         }
@@ -301,13 +306,49 @@ impl View {
 
     /// Whether `time` has passed on this node's clock (`now`), but not on the dissenting clock (rule 25).
     pub fn is_disputed(&self, time: WallTime, now: WallTime) -> bool {
-        let lag = self
-            .clock
-            .origin
-            .zip(self.dissenting_clock)
-            .filter(|(own, slowest)| slowest < own)
-            .map(|(own, slowest)| own.distance(slowest));
-        time <= now && lag.is_some_and(|lag| now.before(lag).after(MAX_CLOCK_SKEW) < time)
+        self.is_disputed_by(self.dissenting_clock, time, now)
+    }
+
+    /// Like [`Self::is_disputed`], for a write to a bucket that may be strong.
+    pub fn is_disputed_in(&self, bucket: &BucketName, time: WallTime, now: WallTime) -> bool {
+        let dissent =
+            if bucket.is_strong() { self.strong_dissent() } else { self.dissenting_clock };
+        self.is_disputed_by(dissent, time, now)
+    }
+
+    fn is_disputed_by(&self, clock: Option<ClockOrigin>, time: WallTime, now: WallTime) -> bool {
+        time <= now
+            && self.lag_of(clock).is_some_and(|lag| now.before(lag).after(MAX_CLOCK_SKEW) < time)
+    }
+
+    /// The dissenting clock for strong keys. One region's clocks aren't enough to end a lock (rule 25).
+    pub const fn strong_dissent(&self) -> Option<ClockOrigin> {
+        if self.has_reached_only_minority {
+            Some(ClockOrigin::UNKNOWN)
+        } else {
+            self.dissenting_clock
+        }
+    }
+
+    /// Whether this node refuses to delete some expired values that aren't strong, because of the clocks.
+    pub fn refuses_expired_keys(&self) -> bool {
+        self.is_refusing(self.dissenting_clock)
+    }
+
+    /// Like [`Self::refuses_expired_keys`], for strong keys.
+    pub fn refuses_expired_strong_keys(&self) -> bool {
+        self.is_refusing(self.strong_dissent())
+    }
+
+    fn is_refusing(&self, dissent: Option<ClockOrigin>) -> bool {
+        self.ring_as_member().is_some()
+            && self.lag_of(dissent).is_some_and(|lag| lag > MAX_CLOCK_SKEW)
+    }
+
+    /// How far `clock` is behind this node's time, if it is.
+    fn lag_of(&self, clock: Option<ClockOrigin>) -> Option<Duration> {
+        let (own, other) = self.clock.origin.zip(clock)?;
+        (other < own).then(|| own.distance(other))
     }
 
     /// The live peers whose slow or unmeasured clocks hold back [`Self::safe_time`].

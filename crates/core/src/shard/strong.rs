@@ -296,7 +296,7 @@ impl StrongKeys {
         let draw = self.random.bits();
         let Some(entry) = self.proposers.get_mut(&id) else { return };
         let mut step = Step::default();
-        entry.proposer.dissent = host.view().dissenting_clock;
+        entry.proposer.dissent = host.view().strong_dissent();
         action(&mut entry.proposer, draw, host.now(), &mut step);
         match entry.proposer.next_timer() {
             Some(at) if entry.timer.is_none_or(|timer| at < timer) => {

@@ -17,6 +17,7 @@ mod large_store;
 mod last_copy;
 mod ranks;
 mod read_errors;
+mod region_clocks;
 mod regions;
 mod rescue;
 mod upgrade;

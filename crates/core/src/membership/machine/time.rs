@@ -20,6 +20,7 @@ impl Membership {
     pub(super) fn compare_clocks(&mut self) {
         let members: Vec<NodeId> = self.members().collect();
         self.clocks.compare(self.system_now, self.config.me, &members);
+        self.clocks.compare_region(self.system_now, self.config.me, &self.region_members());
         self.set_time(self.system_now);
         let is_wrong = self.now != self.system_now;
         if std::mem::replace(&mut self.is_clock_wrong, is_wrong) != is_wrong {
@@ -44,25 +45,40 @@ impl Membership {
         ClusterClock { origin: self.clocks.origin(), is_checked }
     }
 
+    /// See [`View::dissenting_clock`](crate::ring::view::View).
     pub(super) fn clock_dissent(&self) -> Option<ClockOrigin> {
+        if !self.has_reached_only_minority() {
+            return self.clocks.dissent(self.live_peers());
+        }
+        if !self.clocks.has_had_region_majority() {
+            // All the clocks that this node has reached may be ahead, so dispute every expiry.
+            return Some(ClockOrigin::UNKNOWN);
+        }
+        // This node keeps the time with which it started, so its own system clock may know better by now.
+        self.clocks.dissent(self.live_peers().chain([self.config.me]))
+    }
+
+    /// Whether this node has heard the clocks of only a minority of the members since it started.
+    pub(super) fn has_reached_only_minority(&self) -> bool {
         // Older releases send no clock.
         let is_old_and_up = |peer| {
             !self.supports(peer, Feature::Clocks) && !self.peers.suspected.contains_key(&peer)
         };
         let is_unknown = |peer: &NodeId| !self.clocks.has_sample(*peer) && !is_old_and_up(*peer);
-        if !self.clocks.has_had_majority()
+        !self.clocks.has_had_majority()
             && 2 * self.live_peers().filter(is_unknown).count() > self.live_peers().count()
-        {
-            // This node has reached only a minority since startup. All of those clocks may be ahead, so
-            // dispute every expiry.
-            return Some(ClockOrigin::UNKNOWN);
-        }
-        self.clocks.dissent(self.live_peers())
     }
 
     pub(super) fn live_peers(&self) -> impl Iterator<Item = NodeId> {
         self.members()
             .filter(|node| *node != self.config.me && !self.disk.facts.dead.contains(node))
+    }
+
+    /// The members of this node's region. Empty if this node is not a member.
+    fn region_members(&self) -> Vec<NodeId> {
+        let Some(ring) = self.ring_as_member() else { return Vec::new() };
+        let region = ring.region_of(self.config.me);
+        self.members().filter(|&node| ring.region_of(node) == region).collect()
     }
 
     fn members(&self) -> impl Iterator<Item = NodeId> {

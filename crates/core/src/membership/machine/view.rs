@@ -44,6 +44,7 @@ impl Membership {
             clock: self.cluster_clock(),
             system_clocks: Some(Arc::clone(self.clocks.measurements())),
             dissenting_clock: self.clock_dissent(),
+            has_reached_only_minority: self.has_reached_only_minority(),
             set_back_from: self.set_back_from,
             clock_lag: self.clocks.lag(self.live_peers()),
         };
@@ -139,6 +140,7 @@ fn views_equal(a: &View, b: &View) -> bool {
         && (a.clock, a.dissenting_clock, a.clock_lag) == (b.clock, b.dissenting_clock, b.clock_lag)
         && (a.set_back_from, a.format, a.all_upgraded)
             == (b.set_back_from, b.format, b.all_upgraded)
+        && a.has_reached_only_minority == b.has_reached_only_minority
         && a.system_clocks == b.system_clocks
         && Arc::ptr_eq(&a.feature_levels, &b.feature_levels)
         && Arc::ptr_eq(&a.buckets, &b.buckets)

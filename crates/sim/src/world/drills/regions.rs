@@ -24,7 +24,7 @@ use crate::world::{Life, RunConfig, World};
 const ONE_WAY: Duration = Duration::from_millis(100);
 
 /// Runs a script on regions of these sizes, with one partition. The nodes are numbered region by region.
-fn run_regions(sizes: &'static [usize], script: impl Fn(&mut Drill)) {
+pub(super) fn run_regions(sizes: &'static [usize], script: impl Fn(&mut Drill)) {
     let regions = RegionPlan { sizes, replicas: 3, is_destructible: false };
     let (life, tuning, trace_mode) = (Life::Elastic, Some(Tuning::DEFAULT), TraceMode::Hash);
     let config = |seed| RunConfig { seed, minutes: 0, nodes: None, tuning, life, trace_mode };

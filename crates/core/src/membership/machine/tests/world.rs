@@ -434,7 +434,8 @@ impl Node {
 /// Whether two views differ only in their clock measurements, which don't trigger a progress report.
 fn only_clocks_differ(old: &View, new: &View) -> bool {
     let without_clocks = |view: &View| {
-        format!("{:?}", View { system_clocks: None, dissenting_clock: None, ..view.clone() })
+        let view = View { system_clocks: None, dissenting_clock: None, ..view.clone() };
+        format!("{:?}", View { has_reached_only_minority: false, ..view })
     };
     (&old.system_clocks, old.dissenting_clock) != (&new.system_clocks, new.dissenting_clock)
         && without_clocks(old) == without_clocks(new)
