@@ -83,8 +83,8 @@ pub use keys::{KeyEntry, KeyStream, KeysQuery, ObjectStream, PrefixDeletion};
 pub use locate::{LocateDocument, LocatedNode};
 pub use native::order::Coordinators;
 pub use node::{
-    AcknowledgedLoss, Detail, DiskDocument, HintsDocument, NodeCapacity, NodeDocument, NodeReport,
-    PartitionDocument, SinceStartDocument, UnderReplicatedDocument,
+    AcknowledgedLoss, Detail, DiskDocument, HintsDocument, LostChoiceDocument, NodeCapacity,
+    NodeDocument, NodeReport, PartitionDocument, SinceStartDocument, UnderReplicatedDocument,
 };
 pub use object::{
     Change, Context, Fetched, Head, NewObject, Object, ObjectName, ReplicaCounts, RequestOptions,

@@ -129,6 +129,15 @@ pub struct NodeReport {
     /// The partitions that all owners had lost, until an operator [acknowledges](Client::acknowledge_loss) that.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost_partitions: Vec<u32>,
+    /// Up to ten acknowledged bucket properties that have lost to an earlier creation of their bucket.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost_choices: Vec<LostChoiceDocument>,
+    /// Whether the node refuses to update expired keys that aren't strong, because other clocks don't confirm its time.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refuses_expired_keys: bool,
+    /// Whether the node refuses requests for expired strong keys, for the same reason.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refuses_expired_strong_keys: bool,
     /// The node's disk space, or `None` if its store is in memory or its version doesn't report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskDocument>,
@@ -138,6 +147,21 @@ pub struct NodeReport {
     /// When the last complete backup ended, if the node knows of one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_backup_unix_ms: Option<u64>,
+}
+
+/// An acknowledged `n` or `conflicts` that has lost, because an unreachable node had created the bucket earlier.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = LostChoice))]
+#[non_exhaustive]
+pub struct LostChoiceDocument {
+    /// The bucket's name.
+    pub bucket: String,
+    /// `n` or `conflicts`.
+    pub property: String,
+    /// The value that was acknowledged.
+    pub chosen: String,
+    /// The value that the bucket has.
+    pub actual: String,
 }
 
 /// The loss that a node no longer reports.

@@ -60,11 +60,7 @@ pub(super) async fn run(StatusArgs { watch, all, connection }: StatusArgs) -> Co
         let is_cancelling = availability.as_ref().is_some_and(|status| status.is_cancelling);
         let faults = machines::faults(&survey, is_cancelling || cancelled_version.is_some());
         let inventory = Inventory::new(&survey);
-        let losses: Vec<_> = survey
-            .responses()
-            .filter(|report| !report.lost_partitions.is_empty())
-            .cloned()
-            .collect();
+        let statuses: Vec<_> = survey.responses().cloned().collect();
         let survey: Survey = survey.into();
         let departing = if connection.json {
             None
@@ -77,7 +73,9 @@ pub(super) async fn run(StatusArgs { watch, all, connection }: StatusArgs) -> Co
             availability.as_ref(),
             departing.as_deref(),
         )
-        .with_losses(&losses);
+        .with_clock_refusals(&statuses)
+        .with_lost_choices(&statuses)
+        .with_losses(&statuses);
         if watch && !connection.json && std::io::stdout().is_terminal() {
             output::bytes(b"\x1b[2J\x1b[H")?;
         }

@@ -15,7 +15,7 @@ use super::{
     MemberDocument, RegionDocument,
 };
 use crate::human::natural_order;
-use crate::node::{NodeDocument, NodeReport, UnderReplicatedDocument};
+use crate::node::{LostChoiceDocument, NodeDocument, NodeReport, UnderReplicatedDocument};
 use crate::zones;
 
 /// How many replicas must answer a request by default.
@@ -145,6 +145,68 @@ impl Health {
         );
         let action = "Keep any store that was set aside, restore a backup from before the loss, and then \
                       run `stator cluster acknowledge-loss`";
+        self.add_problem(problem, action);
+        self
+    }
+
+    /// Adds the acknowledged bucket properties that have lost in a split, from the members' own reports.
+    #[must_use]
+    pub fn with_lost_choices<'a>(
+        mut self,
+        reports: impl IntoIterator<Item = &'a NodeReport>,
+    ) -> Self {
+        let lost: BTreeSet<&LostChoiceDocument> =
+            reports.into_iter().flat_map(|report| &report.lost_choices).collect();
+        if lost.is_empty() {
+            return self;
+        }
+        let describe =
+            |LostChoiceDocument { bucket, property, chosen, actual }: &LostChoiceDocument| {
+                format!(
+                    "bucket {bucket} has {property}={actual} instead of the acknowledged {property}={chosen}"
+                )
+            };
+        let buckets: Vec<String> = lost.into_iter().map(describe).collect();
+        let problem =
+            format!("{}, since an unreachable node had created it first", buckets.join(", and "));
+        let action = "Copy such a bucket with `stator bucket copy` and drop it, or accept the property by \
+                      setting its present value with `stator bucket set`";
+        self.add_problem(problem, action);
+        self
+    }
+
+    /// Adds the nodes that refuse requests because of their clocks, from the members' own reports.
+    #[must_use]
+    pub fn with_clock_refusals<'a>(
+        mut self,
+        reports: impl IntoIterator<Item = &'a NodeReport>,
+    ) -> Self {
+        let mut reports: Vec<&NodeReport> = reports.into_iter().collect();
+        reports.retain(|report| report.refuses_expired_keys || report.refuses_expired_strong_keys);
+        if reports.is_empty() {
+            return self;
+        }
+        let name = |report: &&NodeReport| report.node.name.clone();
+        let names = join_names(reports.iter().map(name));
+        self.works =
+            format!("{}. Requests for expired strong keys are refused on {names}", self.works);
+        reports.retain(|report| report.refuses_expired_keys);
+        if !reports.is_empty() {
+            let names = join_names(reports.iter().map(name));
+            self.works = format!(
+                "{}, and updates of expired counters, sets and maps on {names}",
+                self.works
+            );
+        }
+        let problem = format!("no majority confirms the time of {names}");
+        self.add_problem(
+            problem,
+            "To confirm the time, reconnect a majority of the members, and check NTP",
+        );
+        self
+    }
+
+    fn add_problem(&mut self, problem: String, action: &str) {
         if self.state == HealthState::Healthy {
             (self.state, self.what) = (HealthState::Degraded, problem);
         } else {
@@ -155,7 +217,6 @@ impl Health {
         } else {
             format!("{}. {action}", self.to_do)
         };
-        self
     }
 
     /// The health to report when the queried node has been removed and its view of the cluster is therefore

@@ -10,8 +10,8 @@ use futures_util::{StreamExt, stream};
 use http::{Method, StatusCode};
 use serde::Serialize;
 use stator_client::{
-    AcknowledgedLoss, Detail, DiskDocument, HintsDocument, MemberDocument, NodeDocument,
-    NodeReport, PartitionDocument, SinceStartDocument, UnderReplicatedDocument,
+    AcknowledgedLoss, Detail, DiskDocument, HintsDocument, LostChoiceDocument, MemberDocument,
+    NodeDocument, NodeReport, PartitionDocument, SinceStartDocument, UnderReplicatedDocument,
 };
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminRequest, AdminResponse, ClusterStatus, MemberStatus};
@@ -35,6 +35,8 @@ use crate::http::{json, peer};
 
 /// Short, so that a node with a hung disk still reports that in time.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_millis(250);
+/// The maximum number of lost choices in a report.
+const MAX_LOST_CHOICES: usize = 10;
 
 /// `GET /v1/node`. `partitions=no` omits the long list of partitions.
 pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
@@ -59,8 +61,8 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
         .map(|(replica, scan)| PartitionDetail::new(replica, scan));
     let partitions = (list_partitions == ListPartitions::Yes).then(|| replicas.collect());
     let stats = api.backend.stats();
-    let lagging_clocks =
-        api.backend.view().lagging_clocks().map(|member| member.name.clone()).collect();
+    let view = api.backend.view();
+    let lagging_clocks = view.lagging_clocks().map(|member| member.name.clone()).collect();
     let (clock_offset_ms, disk_stalled) = (stats.clock_offset_millis, stats.is_disk_stalled);
     Ok(json::response(
         StatusCode::OK,
@@ -70,9 +72,12 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
             lagging_clocks,
             silent_peers: silent_peers(&api).await,
             lost_partitions: lost_partitions(&status),
+            lost_choices: lost_choices(&view),
+            refuses_expired_keys: view.refuses_expired_keys(),
+            refuses_expired_strong_keys: view.refuses_expired_strong_keys(),
             disk_stalled,
             disk: disk(&api),
-            data_format: api.backend.view().format.0,
+            data_format: view.format.0,
             last_backup_unix_ms: stats.last_backup.map(WallTime::as_millis),
             partitions,
         },
@@ -108,6 +113,10 @@ pub(super) async fn own_report(api: &ApiState) -> NodeReport {
     report.node = document(api, &status, ListPartitions::No);
     report.silent_peers = silent_peers(api).await;
     report.lost_partitions = lost_partitions(&status);
+    let view = api.backend.view();
+    report.lost_choices = lost_choices(&view);
+    report.refuses_expired_keys = view.refuses_expired_keys();
+    report.refuses_expired_strong_keys = view.refuses_expired_strong_keys();
     (report.disk, report.disk_stalled) = (disk(api), stats.is_disk_stalled);
     report.last_backup_unix_ms = stats.last_backup.map(WallTime::as_millis);
     report
@@ -115,6 +124,18 @@ pub(super) async fn own_report(api: &ApiState) -> NodeReport {
 
 fn lost_partitions(status: &NodeStatus) -> Vec<u32> {
     status.total.lost_partitions.iter().map(|partition| partition.get()).collect()
+}
+
+fn lost_choices(view: &View) -> Vec<LostChoiceDocument> {
+    let documents = view.lost_choices().map(|(bucket, choice)| {
+        let mut document = LostChoiceDocument::default();
+        document.bucket = bucket.to_string();
+        document.property = choice.property.into();
+        document.chosen = choice.chosen;
+        document.actual = choice.actual;
+        document
+    });
+    documents.take(MAX_LOST_CHOICES).collect()
 }
 
 /// Builds this node's status report.
@@ -181,6 +202,12 @@ pub(super) struct Document {
     silent_peers: Vec<String>,
     /// The partitions that all owners had lost, until an operator acknowledges that.
     lost_partitions: Vec<u32>,
+    /// Up to ten acknowledged bucket properties that have lost to an earlier creation of their bucket.
+    lost_choices: Vec<LostChoiceDocument>,
+    /// Whether it refuses to update expired keys that aren't strong, because other clocks don't confirm its time.
+    refuses_expired_keys: bool,
+    /// Whether it refuses requests for expired strong keys, for the same reason.
+    refuses_expired_strong_keys: bool,
     /// Whether its disk has not answered for several seconds.
     disk_stalled: bool,
     /// The file system of its store; missing if the store is in memory.

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use stator_core::bucket::{BucketFact, BucketProperties, Choice, LastChanges};
 use stator_core::identity::{ActorId, NodeId};
 use stator_core::membership::admin::{MemberState, MemberStatus};
 use stator_core::membership::facts::Addresses;
 use stator_core::merkle::TreeSum;
+use stator_core::object::{BucketName, ConflictRule};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::status::{
     BackgroundCounts, HintStats, LastComparison, NodeStatus, PartitionStatus, ScrubStats,
@@ -15,7 +17,7 @@ use stator_core::protocol::status::{
 };
 use stator_core::ring::transfer::Transition;
 use stator_core::ring::{Ring, RingVersion, Weight};
-use stator_core::time::WallTime;
+use stator_core::time::{ClockOrigin, Stamp, WallTime};
 use stator_core::token::Partition;
 
 use crate::client::Api;
@@ -79,6 +81,9 @@ async fn node_reports_hints_and_replica_status() {
     assert_eq!(fields.remove("lagging_clocks"), Some(json!([])));
     assert_eq!(fields.remove("silent_peers"), Some(json!([])));
     assert_eq!(fields.remove("lost_partitions"), Some(json!([])));
+    assert_eq!(fields.remove("lost_choices"), Some(json!([])));
+    assert_eq!(fields.remove("refuses_expired_keys"), Some(json!(false)));
+    assert_eq!(fields.remove("refuses_expired_strong_keys"), Some(json!(false)));
     assert_eq!((&counters["exchanges"], &counters["read_repairs"]), (&json!(7), &json!(2)));
     let mut expected = json!({
         "name": "n1", "id": "00000000000000a1", "removed": false, "ring_version": 1, "ring_partitions": 4,
@@ -106,6 +111,28 @@ async fn node_reports_hints_and_replica_status() {
     expected["data_format"] = json!(1);
     expected["last_backup_unix_ms"] = json!(null);
     assert_eq!(document, expected);
+}
+
+#[tokio::test]
+async fn node_reports_lost_choices_and_clock_refusals() {
+    let fake = fake_with_status();
+    fake.set_view(|view| {
+        let ring = view.ring.clone().expect("a ring");
+        let bucket = BucketName::new("logins".into()).expect("a name");
+        let at = (Stamp::default(), SECOND);
+        let properties = BucketProperties::defaults(&bucket, 2);
+        let mut fact = BucketFact::new(properties, &ring, at, LastChanges::all(at));
+        fact.choices.n = Some(Choice { at, value: 2 });
+        fact.choices.conflicts = Some(Choice { at, value: ConflictRule::LastWriteWins });
+        view.buckets = Arc::new([(bucket, fact)].into());
+        view.clock.origin = Some(ClockOrigin(1_790_000_000_000));
+        view.has_reached_only_minority = true;
+    });
+    let document = Api::open(fake).await.get("/v1/node").await.json();
+    let lost = json!({ "bucket": "logins", "property": "conflicts", "chosen": "lww", "actual": "siblings" });
+    assert_eq!(document["lost_choices"], json!([lost]));
+    assert_eq!(document["refuses_expired_keys"], false);
+    assert_eq!(document["refuses_expired_strong_keys"], true);
 }
 
 #[tokio::test]

@@ -309,3 +309,39 @@ fn non_members_say_that_they_refuse_requests() {
     let health = Health::of(&forgotten, [Ok(&node), Ok(&member), Ok(&member)]);
     assert_eq!(health.what, "n1 has left the cluster");
 }
+
+fn healthy() -> Health {
+    Health::of(&cluster(&["up"], 0, 0, 0), [Ok(&node())])
+}
+
+#[test]
+fn lost_choice_is_named_once() {
+    let lost = json!({ "bucket": "logins", "property": "conflicts", "chosen": "lww", "actual": "siblings" });
+    let report = json!({ "name": "n1", "id": "1", "lost_choices": [lost] });
+    let report: NodeReport = serde_json::from_value(report).expect("a report");
+    let health = healthy().with_lost_choices([&report, &report]);
+    assert_eq!(health.state, HealthState::Degraded);
+    assert_eq!(
+        health.what,
+        "bucket logins has conflicts=siblings instead of the acknowledged conflicts=lww, since an \
+         unreachable node had created it first"
+    );
+    assert_eq!(healthy().with_lost_choices([&NodeReport::default()]), healthy());
+}
+
+#[test]
+fn nodes_that_refuse_for_their_clocks_are_named() {
+    let report = |name: &str, refuses_all: bool| {
+        let report = json!({
+            "name": name, "id": name, "refuses_expired_keys": refuses_all, "refuses_expired_strong_keys": true,
+        });
+        serde_json::from_value::<NodeReport>(report).expect("a report")
+    };
+    let health = healthy().with_clock_refusals([&report("n1", false), &report("n2", true)]);
+    assert_eq!(health.state, HealthState::Degraded);
+    assert_eq!(health.what, "no majority confirms the time of n1 and n2");
+    let refusals = "Requests for expired strong keys are refused on n1 and n2, and updates of expired \
+                    counters, sets and maps on n2";
+    assert!(health.works.ends_with(refusals), "{health}");
+    assert_eq!(healthy().with_clock_refusals([&NodeReport::default()]), healthy());
+}

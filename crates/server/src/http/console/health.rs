@@ -31,13 +31,17 @@ impl Survey {
 
     /// The cluster's health, based on the reports of all nodes.
     fn health(&self) -> Health {
+        let statuses =
+            || self.nodes.iter().filter_map(|node| Some(&node.report.as_ref().ok()?.status));
         Health::with_availability(
             &self.cluster,
             self.reports(),
             self.availability.as_ref(),
             Some(&self.departing),
         )
-        .with_losses(self.nodes.iter().filter_map(|node| Some(&node.report.as_ref().ok()?.status)))
+        .with_clock_refusals(statuses())
+        .with_lost_choices(statuses())
+        .with_losses(statuses())
     }
 
     /// Each current problem, with the names of the affected nodes.
