@@ -210,7 +210,8 @@ def test_values_are_kept_or_refused(node, name):
     for mistake in (
         lambda: fields.set({"name": "\udcc3\udca9"}),
         lambda: db.sorted_set(name, "scores").add("ann", True),
-        lambda: bucket.put("key", {1: "a"}),
+        lambda: bucket.put("key", [{"nested": {1: "a", "1": "b"}}]),
+        lambda: bucket.put("key", {None: "a", "null": "b"}),
         lambda: bucket.put("key", math.nan),
         lambda: bucket.get_many("key"),
         lambda: bucket.put("key", 1, ttl=math.inf),
@@ -220,6 +221,19 @@ def test_values_are_kept_or_refused(node, name):
     ):
         with pytest.raises((TypeError, ValueError)):
             mistake()
+
+
+def test_json_is_that_of_the_standard_library():
+    nested = json.loads("[" * 600 + "]" * 600)
+    value = {4711: 2, None: (0.1, "\u00fc"), 1.5: {True: nested}, "twice": [nested, nested]}
+    assert stator.JSON.encode(value) == json.dumps(value).encode()
+    precise = stator.JSON.decode(b"1e400")
+    assert stator.JSON.encode({7: (precise, "1e400")}) == b'{"7": [1e400, "1e400"]}'
+    cycle = [precise]
+    cycle.append(cycle)
+    for mistake in (cycle, [precise, math.nan]):
+        with pytest.raises(ValueError, match=r"contains itself|Out of range"):
+            stator.JSON.encode(mistake)
 
 
 def test_arguments_of_the_released_client_are_accepted(node, name):

@@ -1,10 +1,13 @@
 """JSON that keeps a value exactly or refuses it."""
 
 import json
+import secrets
+from collections import Counter
 from decimal import Decimal
 from typing import Any, Self
 
-_encode_scalar = json.JSONEncoder(allow_nan=False).encode
+_SCALARS = frozenset({str, int, float, bool, type(None)})
+_encode = json.JSONEncoder(allow_nan=False).encode
 
 
 class Precise(float):
@@ -34,21 +37,49 @@ def loads(document: bytes) -> Any:
 
 
 def dumps(value: object) -> bytes:
+    """Like `json.dumps`, but keeps the digits of a `Precise`, and refuses NaN and keys that collide."""
     try:
-        return _encode(value).encode()
+        return (_encode_precisely(value) if _inspect(value) else _encode(value)).encode()
     except RecursionError:
         raise ValueError("the value contains itself, or is nested too deeply") from None
 
 
-def _encode(value: object) -> str:
-    if isinstance(value, dict):
-        return "{" + ", ".join([f"{_encode_name(name)}: {_encode(field)}" for name, field in value.items()]) + "}"
-    if isinstance(value, list | tuple):
-        return "[" + ", ".join([_encode(item) for item in value]) + "]"
-    return value.text if isinstance(value, Precise) else _encode_scalar(value)
+def _inspect(value: object) -> bool:
+    """Checks the keys of all dicts, and returns whether the value holds a `Precise`."""
+    has_precise = False
+    visited: set[int] = set()
+    pending = [value]
+    while pending:
+        item = pending.pop()
+        if isinstance(item, (dict, list, tuple)) and id(item) not in visited:
+            visited.add(id(item))
+            if isinstance(item, dict):
+                _check_keys(item)
+                item = item.values()
+            pending += [child for child in item if type(child) not in _SCALARS]
+        elif isinstance(item, Precise):
+            has_precise = True
+    return has_precise
 
 
-def _encode_name(name: object) -> str:
-    if not isinstance(name, str):
-        raise TypeError(f"the key {name!r} would be read back as a string: convert it with str()")
-    return _encode_scalar(name)
+def _check_keys(fields: dict[object, object]) -> None:
+    if {*map(type, fields)} <= {str}:
+        return
+    names = [name for name, _ in json.loads(_encode(dict.fromkeys(fields)), object_pairs_hook=list)]
+    if len(set(names)) < len(names):
+        [(name, _)] = Counter(names).most_common(1)
+        raise TypeError(f"two keys of a dict would both be stored as {name!r}: rename or remove one")
+
+
+def _encode_precisely(value: object) -> str:
+    # `json` has no hook for floats, so their digits pass through it as marked strings.
+    mark = secrets.token_hex(16)
+
+    def marked(item: object) -> object:
+        if isinstance(item, dict):
+            return dict(zip(item, map(marked, item.values()), strict=True))
+        if isinstance(item, list | tuple):
+            return list(map(marked, item))
+        return f"{mark}{item.text}{mark}" if isinstance(item, Precise) else item
+
+    return _encode(marked(value)).replace(f'"{mark}', "").replace(f'{mark}"', "")
