@@ -125,13 +125,13 @@ def test_json_keeps_numbers_and_names(run):
 def test_json_refuses_what_it_would_lose(run):
     run(r"""
         const bucket = db.bucket(name);
-        const point = new (class { x = 1; })();
+        const point = new (class { x = 1; move = () => this.x++; })();
         const usual = { at: new Date(0), gone: undefined, bytes: Buffer.of(1), twice: [point, point], box: Object(1) };
         await bucket.put("key", usual);
         const cycle = [];
         cycle.push(cycle);
         const opaque = [new Set([1]), new Map(), Uint8Array.of(1), Promise.resolve(), /a/, new Error("a"), Symbol()];
-        for (const value of [NaN, -Infinity, () => 1, [undefined], Array(1), new Date(NaN), cycle, ...opaque]) {
+        for (const value of [NaN, -Infinity, [() => 1], [undefined], Array(1), new Date(NaN), cycle, ...opaque]) {
           await assert.rejects(bucket.put("key", { value }), TypeError);
         }
         await assert.rejects(bucket.putMany({ key: 1, other: NaN }), TypeError);
@@ -172,7 +172,7 @@ def test_a_map_keeps_a_field_or_refuses_it(run):
     """)
 
 
-def test_only_exact_reads_return_fields_that_no_number_holds(run):
+def test_only_exact_reads_return_integers_that_no_number_holds(run):
     run("""
         const map = db.map(name, "map");
         async function changed(options) {
@@ -181,13 +181,37 @@ def test_only_exact_reads_return_fields_that_no_number_holds(run):
         }
         await map.set({ exact: 2 ** 60, shortest: 1152921504606847000n });
         assert.deepEqual(await map.get(), { exact: 2 ** 60, shortest: 2 ** 60 });
-        for (const id of [2n ** 60n + 1n, new stator.PreciseNumber("1.000000000000000001")]) {
-          await map.set({ user: { id } });
-          for (const read of [() => map.get(), () => map.page(), () => map.field("user"), changed]) {
-            await assert.rejects(read(), { name: "PrecisionError", total: `${id}` });
-          }
-          assert.deepEqual((await changed({ exact: true })).user, { id });
+        const id = 2n ** 60n + 1n;
+        await map.set({ user: { id } });
+        for (const read of [() => map.get(), () => map.page(), () => map.field("user"), changed]) {
+          await assert.rejects(read(), { name: "PrecisionError", total: `${id}` });
         }
+        assert.deepEqual((await changed({ exact: true })).user, { id });
+    """)
+
+
+def test_a_fraction_in_a_map_is_read_as_the_nearest_number(run):
+    run("""
+        const map = db.map(name, "map");
+        const expected = { total: 1 / 3 + 10 };
+        await map.set({ total: 1 / 3 });
+        assert.equal(await map.add("total", 10), expected.total);
+        assert.deepEqual(await map.get(), expected);
+        assert.deepEqual((await map.page()).members, expected);
+        assert.equal(await map.field("total"), expected.total);
+        const changed = [];
+        for await (const { members } of db.bucket(name).changes({ members: true, follow: false })) {
+          if (members) changed.push(members);
+        }
+        assert.deepEqual(changed.at(-1), expected);
+        assert.equal((await db.exactMap(name, "map").field("total")).text, "10.3333333333333333");
+    """)
+
+
+def test_an_object_in_a_map_loses_its_functions(run):
+    run("""
+        await db.map(name, "map").set({ point: { x: 1, move() {} } });
+        assert.deepEqual(await db.map(name, "map").get(), { point: { x: 1 } });
     """)
 
 

@@ -31,7 +31,7 @@ export class Client {
     return new StatorSet(this.#route, this.#writers, bucket, key);
   }
 
-  /** Its reads throw `PrecisionError` rather than round a number. */
+  /** Its reads throw `PrecisionError` rather than round an integer. */
   map(bucket: string, key: string): StatorMap {
     return new StatorMap(this.#route, this.#writers, bucket, key, plainField);
   }

@@ -52,12 +52,15 @@ export function decodeField(document: Buffer): ExactField | undefined {
   return value === null ? undefined : unescapeField(value);
 }
 
-/** Converts to a `Field`, or throws if that would round a number. */
+/** Converts to a `Field`, or throws if that would round an integer. */
 export function plainField(value: ExactField): Field {
-  if (typeof value === "bigint" || value instanceof PreciseNumber) {
-    const [number, text] = [Number(value), String(value)];
+  // Nodes add decimals exactly, so an ordinary sum such as 1.1 * 3 + 5 has more digits than a number.
+  if (value instanceof PreciseNumber) return value.valueOf();
+  if (typeof value === "bigint") {
+    const number = Number(value);
+    const text = String(value);
     // A large double may be stored as its exact value or as its shortest text.
-    if (Number.isInteger(number) && (BigInt(number) === value || printsAs(number, text))) return number;
+    if (BigInt(number) === value || printsAs(number, text)) return number;
     throw new PrecisionError(`a number can't hold ${text}: use exactMap, or the option exact of changes`, text);
   }
   return typeof value !== "object" || Array.isArray(value) ? value : convertFields(value, plainField);
@@ -90,7 +93,8 @@ export function encodeField(value: unknown): unknown {
   if (typeof value === "number" || value instanceof PreciseNumber) return encodeNumber(value);
   const tag = tagOf(value);
   if (tag === "Object" || tag === "Map") {
-    const fields = entriesOf(value as Record<string, unknown>).filter(([, field]) => field !== undefined);
+    const isData = ([, field]: [string, unknown]): boolean => field !== undefined && typeof field !== "function";
+    const fields = entriesOf(value as Record<string, unknown>).filter(isData);
     return Object.fromEntries(fields.map(([name, field]) => [escape(name), encodeField(field)]));
   }
   if (tag !== "Array" && tag !== "Set") {

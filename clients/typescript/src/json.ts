@@ -112,7 +112,7 @@ function writeObject(object: object, name: string, ancestors: Set<object>): stri
   }
   const members: string[] = [];
   for (const [key, value] of entries) {
-    const text = write(value, key, ancestors);
+    const text = typeof value === "function" ? undefined : write(value, key, ancestors);
     if (text !== undefined) members.push(`${JSON.stringify(key)}:${text}`);
   }
   return `{${members.join()}}`;
