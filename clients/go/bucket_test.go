@@ -11,6 +11,22 @@ import (
 	"time"
 )
 
+func TestOnlyACodecForTypedValuesUpdatesASet(t *testing.T) {
+	sets := NewBucket[[]string](connect(t, startMock(t, func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", typedMediaType)
+		io.WriteString(w, `["a"]`)
+	})), "b")
+	keep := func(members []string, _ bool) ([]string, error) { return members, nil }
+	codec := JSON[[]string]()
+	codec.ContentType = typedMediaType
+
+	_, err := sets.Update(background, "k", keep)
+	requireIs(t, err, ErrRefused)
+	if _, err := sets.WithCodec(codec).Update(background, "k", keep); err != nil {
+		t.Fatal(err)
+	}
+}
+
 func TestUpdateDropsUnknownFieldsOnlyIfAllowed(t *testing.T) {
 	type order struct{ Items int }
 	var stored atomic.Value

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"math"
 	"reflect"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -16,12 +17,20 @@ import (
 )
 
 const (
-	escapePrefix = "base64:"
+	typedMediaType = "application/vnd.stator+json"
+	escapePrefix   = "base64:"
 	// A map's field may be a map, whose fields can't be collections.
 	maxFieldDepth = 1
 )
 
 var reservedNames = []string{"$min", "$max", "$distinct", "$sketch", "$scores"}
+
+var numberPattern = regexp.MustCompile(`^-?\d+(\.\d+)?([eE][+-]?\d+)?$`)
+
+func fitsCounter(document []byte) bool {
+	number, err := strconv.ParseFloat(string(document), 64)
+	return err == nil && numberPattern.Match(document) && math.Abs(number) <= 1<<63
+}
 
 // A Kind is a type of collection.
 type Kind string

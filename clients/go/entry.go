@@ -1,6 +1,7 @@
 package stator
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -20,6 +21,8 @@ type Entry[T any] struct {
 
 	codec Codec[T]
 	merge func([]T) T
+	// kind is the type of the typed value among the siblings, if there is one.
+	kind Kind
 }
 
 // Exists reports whether the key has a value.
@@ -66,8 +69,10 @@ func Latest[T any](siblings []T) (latest T) {
 // A sibling is one version of a key in a node's JSON.
 type sibling struct {
 	// Value is nil for a collection whose members come separately.
-	Value   []byte
-	Deleted bool
+	Value       []byte
+	Deleted     bool
+	ContentType string `json:"content_type"`
+	Meta        struct{ Type Kind }
 	// Times have a fixed width, so they sort as text.
 	WrittenAt string `json:"written_at"`
 	ExpiresAt string `json:"expires_at"`
@@ -86,6 +91,9 @@ func (b *Bucket[T]) newEntry(key string, siblings []sibling, context, etag strin
 	allExpire := true
 	for _, s := range live {
 		entry.Raw = append(entry.Raw, s.Value)
+		if s.ContentType == typedMediaType {
+			entry.kind = cmp.Or(s.Meta.Type, "typed value")
+		}
 		expires := parseExpiry(s.ExpiresAt)
 		allExpire = allExpire && !expires.IsZero()
 		if expires.After(entry.Expires) {

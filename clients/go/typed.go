@@ -65,7 +65,7 @@ func (t typed) read(ctx context.Context, kind Kind, parameters query) ([]byte, e
 	// A strong counter reads as plain digits.
 	digits := bytes.TrimPrefix(result.body, []byte("-"))
 	isDigits := len(digits) > 0 && len(bytes.TrimLeft(digits, "0123456789")) == 0
-	isTyped := result.header.Get("Content-Type") == "application/vnd.stator+json"
+	isTyped := result.header.Get("Content-Type") == typedMediaType
 	if result.status != http.StatusOK || !isTyped && !isDigits {
 		return nil, t.wrongType(kind)
 	}

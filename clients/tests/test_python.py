@@ -236,6 +236,25 @@ def test_json_is_that_of_the_standard_library():
             stator.JSON.encode(mistake)
 
 
+def test_an_update_of_a_counter_keeps_the_increments_since_its_read(node, name):
+    def double(total):
+        stator.Client(node.url, timeout=TIMEOUT).counter(name, "key").add(1)
+        return 2 * total
+
+    db = stator.Client(node.url, timeout=TIMEOUT)
+    db.counter(name, "key").add(5)
+    db.bucket(name).update("key", double)
+    assert db.counter(name, "key").get() == 11
+
+
+def test_a_codec_for_typed_values_updates_a_set(node, name):
+    db = stator.Client(node.url, timeout=TIMEOUT)
+    codec = stator.Codec("application/vnd.stator+json", stator.JSON.encode, stator.JSON.decode)
+    db.set(name, "key").add("a")
+    db.bucket(name, codec=codec).update("key", lambda members: [*members, "b"])
+    assert db.set(name, "key").get() == {"a", "b"}
+
+
 def test_arguments_of_the_released_client_are_accepted(node, name):
     db = stator.Client(node.url, timeout=TIMEOUT)
     fields, scores = db.map(name, "map"), db.sorted_set(name, "scores")

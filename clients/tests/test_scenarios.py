@@ -30,6 +30,8 @@ def function(python, script):
 union = function(lambda carts: sorted({item for cart in carts for item in cart}), "c => [...new Set(c.flat())].sort()")
 increment = function(lambda number: (number or 0) + 1, "(number = 0) => number + 1")
 
+unchanged = function(lambda value: value, "(value) => value")
+
 
 def adding(item):
     return function(lambda cart: [*(cart or []), item], f"(cart = []) => [...cart, '{item}']")
@@ -110,6 +112,47 @@ def test_update_keeps_the_expiry(db, name, prefix):
     assert expires and bucket.get("key").expires == expires
     bucket.update("key", increment, ttl=7200)
     assert bucket.get("key").expires > expires
+
+
+@pytest.mark.parametrize("prefix", ["", "strong."])
+def test_update_refuses_a_collection(db, name, prefix):
+    name = prefix + name
+    db.map(name, "map").add("a", 1)
+    db.set(name, "set").add("a")
+    db.sorted_set(name, "sorted set").add("a", 1)
+    for kind in ("map", "set", "sorted set"):
+        with pytest.raises(stator.RefusedError, match=f"turn the {kind} .* operations of that type") as refusal:
+            db.bucket(name).update(kind, unchanged)
+        assert refusal.value.code == "wrong-type"
+    assert db.map(name, "map").add("a", 1) == 2
+
+
+def test_update_refuses_a_collection_among_siblings(db, name):
+    carts = db.bucket(name, merge=union)
+    db.set(name, "alice").add("milk")
+    carts.put("alice", ["eggs"], context="")
+    with pytest.raises(stator.RefusedError, match="turn the set"):
+        carts.update("alice", adding("tea"))
+    assert sorted(carts.get("alice").values) == [["eggs"], ["milk"]]
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_update_leaves_a_counter_a_counter(db, name, conflicts):
+    bucket = db.bucket(name)
+    bucket.configure(conflicts=conflicts, ttl=60_000)
+    counter = db.counter(name, "key")
+    counter.add(5)
+    counter.expire(3600)
+    expires = bucket.get("key").expires
+    for mistake in (function(lambda _: "six", "() => 'six'"), function(lambda _: 1e30, "() => 1e30")):
+        with pytest.raises(stator.RefusedError, match="return a number"):
+            bucket.update("key", mistake)
+    assert bucket.update("key", increment) == 6
+    assert bucket.get("key").expires == expires
+    bucket.update("key", increment, ttl=7200)
+    assert bucket.get("key").expires > expires
+    counter.expire(3600)  # A plain number refuses this.
+    assert counter.add(1) == 8
 
 
 def test_expired_objects_are_missing(db, name):

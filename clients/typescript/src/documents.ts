@@ -20,6 +20,7 @@ export interface Current {
   paged?: Kind;
 }
 
+export const MEDIA_TYPE = "application/vnd.stator+json";
 const ESCAPE = "base64:";
 const RESERVED = ["$min", "$max", "$distinct", "$sketch", "$scores"];
 const BRACKETS = { set: ["[", "]"], "sorted set": ['{"$scores":{', "}}"], map: ["{", "}"] } as const;
@@ -75,6 +76,11 @@ export function encodeNumber(number: number | PreciseNumber): number | PreciseNu
   if (!Number.isFinite(number.valueOf())) throw new TypeError(`${String(number)} is not a finite number: store it as text`);
   // The shortest text of a large double isn't its exact value.
   return typeof number === "number" && Math.abs(number) > Number.MAX_SAFE_INTEGER ? asNumber(BigInt(number)) : number;
+}
+
+export function fitsCounter(document: Uint8Array): boolean {
+  const text = Buffer.from(document).toString();
+  return /^-?\d+(\.\d+)?([eE][+-]?\d+)?$/.test(text) && Math.abs(Number(text)) <= 2 ** 63;
 }
 
 /** The entries of a `Map` or of an object. */

@@ -13,6 +13,7 @@ import {
   type Field,
   type Kind,
   kindOf,
+  MEDIA_TYPE,
   membersOf,
   type NewField,
   readScore,
@@ -171,7 +172,7 @@ abstract class Typed {
     const path = this.target({ member: member && escape(member) });
     const { status, headers, body } = await this.route.send({ method: "GET", target: path });
     if (status === 404) return undefined;
-    const isTyped = headers["content-type"] === "application/vnd.stator+json" || /^-?\d+$/.test(body.toString());
+    const isTyped = headers["content-type"] === MEDIA_TYPE || /^-?\d+$/.test(body.toString());
     const value = status === 200 && isTyped ? decodeField(body) : undefined;
     if (value !== undefined && isExpected(value)) return value;
     throw this.wrongType(kind);

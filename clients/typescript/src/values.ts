@@ -60,6 +60,8 @@ export interface Format<T> {
 export interface Sibling {
   /** In base64 if it is text. */
   value: string | Buffer | null;
+  content_type?: string | null;
+  meta?: { type?: string };
   written_at: string;
   expires_at?: string;
   deleted?: boolean;

@@ -2,6 +2,7 @@
 
 import json
 import math
+import re
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
@@ -14,6 +15,7 @@ Field: TypeAlias = "str | int | float | bool | list[str] | dict[str, Field]"
 NewField: TypeAlias = "Field | tuple[str, ...] | AbstractSet[str] | Mapping[str, NewField]"
 Kind: TypeAlias = Literal["set", "map", "sorted set"]
 
+MEDIA_TYPE = "application/vnd.stator+json"
 ESCAPE = "base64:"
 RESERVED = ("$min", "$max", "$distinct", "$sketch", "$scores")
 BRACKETS: dict[Kind, tuple[bytes, bytes]] = {
@@ -56,6 +58,10 @@ def encode_number(number: float) -> float:
     if not math.isfinite(number):
         raise ValueError(f"{number} is not a finite number: store it as text")
     return number
+
+
+def fits_counter(document: bytes) -> bool:
+    return bool(re.fullmatch(rb"-?\d+(\.\d+)?([eE][+-]?\d+)?", document)) and abs(float(document)) <= 2**63
 
 
 def encode_field(value: object) -> object:

@@ -12,6 +12,7 @@ from typing import Any, Generic, Literal, Self, TypeVar
 
 from . import _json
 from ._documents import (
+    MEDIA_TYPE,
     Field,
     Kind,
     NewField,
@@ -120,7 +121,7 @@ class TypedSteps:
         response = yield from self._route.send(Request("GET", self._target(**query)))
         if response.status == 404:
             return None
-        is_typed = response.headers.get("content-type") == "application/vnd.stator+json"
+        is_typed = response.headers.get("content-type") == MEDIA_TYPE
         if response.status == 200 and (is_typed or response.body.removeprefix(b"-").isdigit()):
             value = convert(_json.loads(response.body), unescape)
             if isinstance(value, expected):
