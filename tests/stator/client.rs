@@ -1,5 +1,7 @@
 //! The Rust client over HTTP, against real nodes: load balancing, batches and cancellation.
 
+mod update;
+
 use std::time::Duration;
 
 use futures_util::FutureExt;

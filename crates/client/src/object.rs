@@ -1,5 +1,7 @@
 //! Single-object get, put and delete (section 4.1 of the paper), with typed responses.
 
+mod update;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -11,6 +13,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use serde::{Deserialize, Serialize};
 use stator_core::quorum::{QuorumMode, QuorumOptions};
 
+pub(crate) use self::update::Current;
 use crate::error::ClientError;
 use crate::outcome::Effect;
 use crate::path::{Query, direct_path};
@@ -196,9 +199,20 @@ impl Client {
         name: ObjectName<'_>,
         options: &RequestOptions,
     ) -> Result<Fetched, ClientError> {
+        self.parse_fetched(self.send_get(name, options).await?)
+    }
+
+    async fn send_get(
+        &self,
+        name: ObjectName<'_>,
+        options: &RequestOptions,
+    ) -> Result<Response<Bytes>, ClientError> {
         let mut call = Call::get(path(name, options)).with_timeout(options.server_timeout());
         call.headers.insert(ACCEPT, HeaderValue::from_static("application/json, */*;q=0.9"));
-        let response = self.send_checked(call).await?;
+        self.send_checked(call).await
+    }
+
+    fn parse_fetched(&self, response: Response<Bytes>) -> Result<Fetched, ClientError> {
         match response.status() {
             StatusCode::OK => Ok(Fetched::Object(Object {
                 head: parse_head(response.headers()),

@@ -13,13 +13,20 @@ use std::time::Instant;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use stator_core::object::Amount;
+use stator_core::types::Kind;
+use stator_db::json::MEDIA_TYPE;
 
 use crate::error::ClientError;
 use crate::human::clamp_duration;
-use crate::object::{Change, Context, Fetched, NewObject, ObjectName, RequestOptions, Written};
+use crate::object::{
+    Change, Context, Current, Fetched, NewObject, ObjectName, RequestOptions, Written,
+};
 use crate::path::object_path;
 use crate::retry::{backoff, jitter};
 use crate::ring::RingClient;
+use crate::stored_object::Expiry;
+use crate::transport::Client;
 
 /// The content type of stored values.
 const JSON: &str = "application/json";
@@ -108,6 +115,25 @@ pub enum TypedError {
     /// The value can't be serialized as JSON, for example because it contains a NaN. Nothing was written.
     #[error("the value can't be written as JSON: {0}")]
     Value(String),
+    /// An update would turn a set, a map or another [typed value](crate::types) into a plain one. Nothing was
+    /// written.
+    #[error(
+        "an update would turn the {kind} {key} into a plain value: use the operations of that type, or \
+         replace it with put"
+    )]
+    WrongType {
+        /// The object's bucket and key.
+        key: String,
+        /// The stored type, such as `map`.
+        kind: String,
+    },
+}
+
+/// What an update does with the value's expiry.
+#[derive(Clone, Copy)]
+enum ExpiryPolicy {
+    Keep,
+    Reset,
 }
 
 impl<T> Bucket<T> {
@@ -123,6 +149,10 @@ impl<T> Bucket<T> {
 
     fn object<'a>(&'a self, key: &'a [u8]) -> ObjectName<'a> {
         ObjectName { bucket: &self.name, key }
+    }
+
+    fn display_name(&self, key: &[u8]) -> String {
+        object_path(&self.name, key).replacen("/v1/kv/", "", 1)
     }
 }
 
@@ -218,21 +248,51 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
     /// A refused update is retried with a fresh read, within the deadline. An
     /// [indeterminate](crate::Outcome::Indeterminate) write is returned as an error instead, because only the
     /// caller knows whether `change` is safe to apply twice.
+    ///
+    /// A counter stays a counter. Other typed values, such as sets and maps, fail with
+    /// [`TypedError::WrongType`].
+    ///
+    /// The result gets the bucket's time to live, or none. To keep the value's expiry, use
+    /// [`Self::update_keeping_expiry`].
     pub async fn update(
         &self,
         key: impl AsRef<[u8]>,
-        mut change: impl FnMut(&mut T),
+        change: impl FnMut(&mut T),
     ) -> Result<(T, Written), TypedError>
     where
         T: Merge + Default,
     {
-        let key = key.as_ref();
+        self.update_in_turn(key.as_ref(), change, ExpiryPolicy::Reset).await
+    }
+
+    /// Like [`Self::update`], but keeps the value's expiry; of siblings, the last one. If the value expires
+    /// meanwhile, `change` runs again after a fresh read. Uses HTTP even with a client key.
+    pub async fn update_keeping_expiry(
+        &self,
+        key: impl AsRef<[u8]>,
+        change: impl FnMut(&mut T),
+    ) -> Result<(T, Written), TypedError>
+    where
+        T: Merge + Default,
+    {
+        self.update_in_turn(key.as_ref(), change, ExpiryPolicy::Keep).await
+    }
+
+    async fn update_in_turn(
+        &self,
+        key: &[u8],
+        mut change: impl FnMut(&mut T),
+        policy: ExpiryPolicy,
+    ) -> Result<(T, Written), TypedError>
+    where
+        T: Merge + Default,
+    {
         let turn =
             self.client.queues().wait((self.name.clone(), Bytes::copy_from_slice(key))).await;
         let deadline = Instant::now() + clamp_duration(self.options.server_timeout());
         let mut retries = 0;
         loop {
-            match self.update_once(key, &mut change).await {
+            match self.update_once(key, &mut change, policy).await {
                 Err(TypedError::Client(error)) if can_retry(&error) && retries < MAX_RETRIES => {
                     let (budget, backoff) = (&self.client.route().budget, jitter(backoff(retries)));
                     let delay = budget.reserve(Instant::now(), backoff, deadline).ok_or(error)?;
@@ -248,15 +308,69 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
         &self,
         key: &[u8],
         change: &mut impl FnMut(&mut T),
+        policy: ExpiryPolicy,
     ) -> Result<(T, Written), TypedError>
     where
         T: Merge + Default,
     {
-        let (values, context, _) = self.read(key).await?;
+        let name = self.object(key);
+        let Current { fetched, expiry } = self.read_current(name, policy).await?;
+        let wrong_type = |kind| TypedError::WrongType { key: self.display_name(key), kind };
+        let is_counter = match stored_type(&fetched) {
+            Some(kind) if kind != Kind::Counter.name() => return Err(wrong_type(kind)),
+            kind => kind.is_some(),
+        };
+        let (values, context, _) = self.decode(key, fetched)?;
         let mut value = merge_all(values).unwrap_or_default();
         change(&mut value);
-        let written = self.put(key, &value, context.as_ref()).await?;
+        let object = encode(&value)?;
+        if is_counter && Amount::parse(&object.value).is_none() {
+            return Err(wrong_type(Kind::Counter.name().to_owned()));
+        }
+        let written = self.replace(name, object, expiry, context.as_ref()).await?;
+        if is_counter {
+            let resume = |node: Client| async move {
+                node.resume_counter(name, expiry, &self.options).await
+            };
+            // The update has succeeded, and the next increment has the same effect.
+            let _ = self.client.route().execute(resume).await;
+        }
         Ok((value, written))
+    }
+
+    async fn read_current(
+        &self,
+        name: ObjectName<'_>,
+        policy: ExpiryPolicy,
+    ) -> Result<Current, ClientError> {
+        match policy {
+            ExpiryPolicy::Keep => {
+                let get =
+                    |node: Client| async move { node.get_with_expiry(name, &self.options).await };
+                self.client.route().execute(get).await
+            }
+            ExpiryPolicy::Reset => {
+                let fetched = self.client.get(name, &self.options).await?;
+                Ok(Current { fetched, expiry: Expiry::OfBucket })
+            }
+        }
+    }
+
+    async fn replace(
+        &self,
+        name: ObjectName<'_>,
+        object: NewObject,
+        expiry: Expiry,
+        context: Option<&Context>,
+    ) -> Result<Written, ClientError> {
+        if expiry == Expiry::OfBucket {
+            return self.client.put(name, object, context, &self.options).await;
+        }
+        let put = |node: Client| {
+            let object = object.clone();
+            async move { node.put_with_expiry(name, object, expiry, context, &self.options).await }
+        };
+        self.client.route().execute(put).await
     }
 
     async fn read(&self, key: &[u8]) -> Result<(Vec<T>, Option<Context>, usize), TypedError> {
@@ -284,7 +398,7 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
 
     fn parse(&self, key: &[u8], bytes: &[u8]) -> Result<T, TypedError> {
         serde_json::from_slice(bytes).map_err(|error| TypedError::Stored {
-            key: object_path(&self.name, key).replacen("/v1/kv/", "", 1),
+            key: self.display_name(key),
             cause: error.to_string(),
         })
     }
@@ -303,6 +417,22 @@ fn encode(value: &impl Serialize) -> Result<NewObject, TypedError> {
     })
 }
 
+/// The type of the typed value that a read has found, alone or among siblings.
+fn stored_type(fetched: &Fetched) -> Option<String> {
+    let is_typed = |content_type: Option<&str>| content_type == Some(MEDIA_TYPE);
+    let kind = match fetched {
+        Fetched::Object(object) if is_typed(object.head.content_type.as_deref()) => {
+            object.head.meta.iter().find(|(name, _)| name == "type").map(|(_, kind)| kind)
+        }
+        Fetched::Siblings(conflict) => {
+            let mut siblings = conflict.siblings.iter();
+            siblings.find(|sibling| is_typed(sibling.content_type.as_deref()))?.meta.get("type")
+        }
+        _ => return None,
+    };
+    Some(kind.map_or("typed value", String::as_str).to_owned())
+}
+
 fn merge_all<T: Merge>(mut values: Vec<T>) -> Option<T> {
     match values.len() {
         0 | 1 => values.pop(),
@@ -312,9 +442,9 @@ fn merge_all<T: Merge>(mut values: Vec<T>) -> Option<T> {
 
 /// Whether retrying with a fresh read may succeed and can't apply the change twice.
 fn can_retry(error: &ClientError) -> bool {
-    // There are too many siblings, or another writer changed a strong key.
-    let must_read =
-        matches!(error, ClientError::Problem(problem) if matches!(problem.status, 412 | 429));
+    // There are too many siblings, another writer changed a strong key, or the value has expired.
+    let must_read = matches!(error, ClientError::Problem(problem)
+        if matches!(problem.status, 412 | 429) || problem.slug == "ttl-invalid");
     error.is_retryable() || must_read
 }
 

@@ -29,7 +29,7 @@ async fn samples(endpoint: &str) -> Result<(), Box<dyn Error>> {
     let add_apples = |cart: &mut Cart| {
         cart.items.insert("apples".to_owned());
     };
-    let (cart, _) = carts.update("alice", add_apples).await?;
+    let (cart, _) = carts.update_keeping_expiry("alice", add_apples).await?;
     assert!(cart.items.contains("apples"));
 
     let puts = ["bob", "carol"].map(|key| (key, cart.clone(), None));

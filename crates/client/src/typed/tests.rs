@@ -194,6 +194,7 @@ fn futures_are_send() {
     fn assert_send(_: impl Send) {}
     let carts: Bucket<Cart> = fake::client("127.0.0.1:1", key()).bucket("carts");
     assert_send(carts.update("alice", add_c));
+    assert_send(carts.update_keeping_expiry("alice", add_c));
     assert_send(carts.get_many(&["alice"]));
     assert_send(carts.put_many(&[("alice", Cart::default(), None)]));
     assert_send(carts.delete_many(&[("alice", None)]));

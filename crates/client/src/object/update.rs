@@ -1,0 +1,96 @@
+//! The requests of a read-modify-write that the native protocol can't express.
+
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, Method, Response, StatusCode};
+use serde::Deserialize;
+
+use super::{Context, Fetched, NewObject, ObjectName, RequestOptions, Written, header_text};
+use crate::error::ClientError;
+use crate::outcome::Effect;
+use crate::path::direct_path;
+use crate::stored_object::{Expiry, StoredValue};
+use crate::transport::{Call, Client};
+
+const EXPIRES: HeaderName = HeaderName::from_static("stator-expires");
+
+/// The result of a get, with the expiry that a replacement inherits.
+pub(crate) struct Current {
+    pub(crate) fetched: Fetched,
+    pub(crate) expiry: Expiry,
+}
+
+#[derive(Deserialize)]
+struct SiblingExpiries {
+    siblings: Vec<SiblingExpiry>,
+}
+
+#[derive(Deserialize)]
+struct SiblingExpiry {
+    #[serde(default)]
+    deleted: bool,
+    expires_at: Option<String>,
+}
+
+impl Client {
+    pub(crate) async fn get_with_expiry(
+        &self,
+        name: ObjectName<'_>,
+        options: &RequestOptions,
+    ) -> Result<Current, ClientError> {
+        let response = self.send_get(name, options).await?;
+        let expiry = parse_expiry(&response)
+            .ok_or_else(|| self.protocol_error("an expiry can't be parsed", Effect::Read))?;
+        Ok(Current { fetched: self.parse_fetched(response)?, expiry })
+    }
+
+    pub(crate) async fn put_with_expiry(
+        &self,
+        name: ObjectName<'_>,
+        object: NewObject,
+        expiry: Expiry,
+        context: Option<&Context>,
+        options: &RequestOptions,
+    ) -> Result<Written, ClientError> {
+        Ok(self.put_with_headers(name, object, expiry_headers(expiry), context, options).await?.0)
+    }
+
+    /// Makes a stored number a counter again. A typed put would instead erase the increments since the read.
+    pub(crate) async fn resume_counter(
+        &self,
+        name: ObjectName<'_>,
+        expiry: Expiry,
+        options: &RequestOptions,
+    ) -> Result<(), ClientError> {
+        let query = options.query().with("add", Some("0".to_owned()));
+        let path = query.append_to(&direct_path(name.bucket, name.key));
+        let mut call = Call::write(Method::POST, path, Bytes::new());
+        call.headers = expiry_headers(expiry);
+        self.fetch_ok(call.with_timeout(options.server_timeout())).await.map(drop)
+    }
+}
+
+fn expiry_headers(expiry: Expiry) -> HeaderMap {
+    StoredValue { expiry, ..StoredValue::default() }.into_request().1
+}
+
+/// The expiry of the value that lives longest, or the bucket's if there is no value. `None` if the response is
+/// malformed.
+fn parse_expiry(response: &Response<Bytes>) -> Option<Expiry> {
+    let expiries = match response.status() {
+        StatusCode::OK => vec![header_text(response.headers(), &EXPIRES)],
+        StatusCode::MULTIPLE_CHOICES => {
+            let SiblingExpiries { siblings } = serde_json::from_slice(response.body()).ok()?;
+            let live = siblings.into_iter().filter(|sibling| !sibling.deleted);
+            live.map(|sibling| sibling.expires_at).collect()
+        }
+        _ => Vec::new(),
+    };
+    let mut last: Option<SystemTime> = None;
+    for expires_at in expiries {
+        let Some(expires_at) = expires_at else { return Some(Expiry::Never) };
+        last = last.max(Some(humantime::parse_rfc3339(&expires_at).ok()?));
+    }
+    Some(last.map_or(Expiry::OfBucket, Expiry::At))
+}

@@ -1,0 +1,119 @@
+//! What an update of a typed bucket does with the key's type and expiry.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use stator_client::{Bucket, BucketSettings, Merge, RingClient, TypedError};
+
+use super::options;
+use crate::harness::{Node, Request, wait_until};
+use crate::native::{self, long_timeout};
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Json(Value);
+
+impl Merge for Json {
+    fn merge(mut siblings: Vec<Self>) -> Self {
+        siblings.remove(0)
+    }
+}
+
+fn bucket(client: &RingClient, name: &'static str) -> Bucket<Json> {
+    client.bucket(name).with_options(long_timeout())
+}
+
+/// One client for HTTP and one for the native protocol.
+fn clients(node: &Node) -> [RingClient; 2] {
+    [RingClient::new(options(node)), native::client(std::slice::from_ref(node))]
+}
+
+fn write(node: &Node, request: &Request) {
+    assert!(node.send(request).status < 300);
+}
+
+fn header(node: &Node, path: &str, name: &str) -> Option<String> {
+    node.send(&Request::get(path)).header(name)
+}
+
+#[tokio::test]
+async fn update_refuses_collections() {
+    let (_dir, node) = Node::standalone(&[]);
+    let post = |path: &str, update: &str| Request::new("POST", path).body(update.to_owned());
+    write(&node, &post("/v1/kv/b/map", r#"{"fields": {"a": 1}}"#));
+    write(&node, &post("/v1/kv/strong.b/scores", r#"{"scores": {"a": 1}}"#));
+    write(&node, &post("/v1/kv/b/mixed", r#"{"insert": ["a"]}"#));
+    write(&node, &Request::put("/v1/kv/b/mixed", "[]"));
+    let cases = [("b", "map", "map"), ("strong.b", "scores", "sorted set"), ("b", "mixed", "set")];
+    for client in clients(&node) {
+        for (name, key, expected) in cases {
+            let bucket = bucket(&client, name);
+            let results =
+                [bucket.update(key, |_| {}).await, bucket.update_keeping_expiry(key, |_| {}).await];
+            for result in results {
+                let Err(TypedError::WrongType { kind, .. }) = result else { panic!("{result:?}") };
+                assert_eq!(kind, expected);
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn update_leaves_counter_a_counter() {
+    let (_dir, node) = Node::standalone(&[]);
+    for (client, key) in clients(&node).iter().zip(["http", "native"]) {
+        let path = format!("/v1/kv/b/{key}");
+        let bucket = bucket(client, "b");
+        write(&node, &Request::new("POST", format!("{path}?add=5")));
+        let refusal = bucket.update(key, |value| value.0 = json!("six")).await;
+        assert!(matches!(refusal, Err(TypedError::WrongType { .. })), "{refusal:?}");
+        bucket.update(key, |value| value.0 = json!(6)).await.expect("it is a number");
+        assert_eq!(header(&node, &path, "stator-meta-type").as_deref(), Some("counter"));
+        assert_eq!(client.counter("b", key).add(1).await.expect("it is a counter"), 7);
+    }
+}
+
+#[tokio::test]
+async fn only_update_keeping_expiry_keeps_it() {
+    let (_dir, node) = Node::standalone(&[]);
+    let put = |path: &str, ttl: &str| Request::put(path, ttl.to_owned()).header("Stator-TTL", ttl);
+    for client in clients(&node) {
+        for name in ["b", "strong.b"] {
+            let path = format!("/v1/kv/{name}/k");
+            let bucket = bucket(&client, name);
+            write(&node, &Request::new("DELETE", path.clone()));
+            write(&node, &put(&path, "7200"));
+            let expires = header(&node, &path, "stator-expires").expect("it has a time to live");
+            if name == "b" {
+                write(&node, &put(&path, "3600"));
+            }
+            bucket.update_keeping_expiry("k", |_| {}).await.expect("it is written");
+            assert_eq!(header(&node, &path, "stator-expires"), Some(expires));
+            bucket.update("k", |_| {}).await.expect("it is written");
+            assert_eq!(header(&node, &path, "stator-expires"), None);
+        }
+    }
+}
+
+#[tokio::test]
+async fn update_gives_only_new_value_the_ttl_of_its_bucket() {
+    let (_dir, node) = Node::standalone(&[]);
+    let client = RingClient::new(options(&node));
+    let settings: BucketSettings = [("ttl".into(), 3600.into())].into_iter().collect();
+    client.http().set_bucket(b"b", &settings).await.expect("it is created");
+    write(&node, &Request::put("/v1/kv/b/old", "1").header("Stator-Expires", "never"));
+    for key in ["old", "new"] {
+        bucket(&client, "b").update_keeping_expiry(key, |_| {}).await.expect("it is written");
+        let expires = header(&node, &format!("/v1/kv/b/{key}"), "stator-expires");
+        assert_eq!(expires.is_some(), key == "new");
+    }
+}
+
+#[tokio::test]
+async fn update_reads_again_if_value_expires_meanwhile() {
+    let (_dir, node) = Node::standalone(&[]);
+    write(&node, &Request::put("/v1/kv/b/k", "1").header("Stator-TTL", "2"));
+    let is_expired = || node.send(&Request::get("/v1/kv/b/k")).status == 404;
+    let outlast = |_: &mut Json| wait_until("the value expires", || is_expired().then_some(()));
+    let bucket = bucket(&RingClient::new(options(&node)), "b");
+    let (value, _) = bucket.update_keeping_expiry("k", outlast).await.expect("it starts anew");
+    assert_eq!(value.0, Value::Null);
+}
