@@ -18,7 +18,7 @@ use stator_core::protocol::mark::Mark;
 use stator_core::protocol::message::{
     Completeness, ExchangeRequest, ExchangeResponse, ShardMessage,
 };
-use stator_core::protocol::request::{NewValue, RequestError};
+use stator_core::protocol::request::{NewValue, Precedence, RequestError};
 use stator_core::ring::view::View;
 use stator_core::strong::{Condition, Work};
 use stator_core::time::ClusterClock;
@@ -218,6 +218,11 @@ impl Release {
 
 fn strip_unreleased_fields(message: &mut ShardMessage) {
     match message {
+        ShardMessage::ForwardPut { body, .. }
+            if matches!(body.precedence, Precedence::AtMost(_)) =>
+        {
+            body.precedence = Precedence::Newest;
+        }
         ShardMessage::ForwardPut { body, .. } if body.value == NewValue::Replacement => {
             body.value = NewValue::Tombstone;
         }

@@ -418,7 +418,7 @@ fn mint(
         value: request.value.clone(),
         is_read_stale: is_read_stale(request, plan.partition, cx),
         undisputed_time: cx.view.dissenting_clock.map(|clock| cx.now.undisputed_time(Some(clock))),
-        precedence: request.precedence,
+        precedence: request.precedence.at(cx.now.wall),
         rule: properties.fixed.conflicts,
         max_siblings: properties.mutable.max_siblings,
         max_sibling_bytes: max_sibling_bytes(properties.mutable.max_siblings, cx.view),

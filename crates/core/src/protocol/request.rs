@@ -22,7 +22,7 @@ use crate::protocol::members::{IndexQuery, IndexResponse};
 use crate::quorum::{ImpossibleQuorum, QuorumSettings};
 use crate::ring::RegionId;
 use crate::strong::{Refusal, Work};
-use crate::time::Deadline;
+use crate::time::{Deadline, Stamp, WallTime};
 use crate::token::PartitionCount;
 use crate::token::{Partition, Token};
 use crate::types::{Change, Seen, TypeError};
@@ -256,6 +256,19 @@ pub enum Precedence {
     /// Just after the stamps that the writer has seen. Used for metadata-only changes, such as the expiry, so
     /// that they don't overwrite a concurrently written value.
     AboveSeen,
+    /// Like [`Self::Newest`] until the clock passes this stamp, which the write gets from then on. Used once the
+    /// client may give up, so that the write loses to its later ones (rule 2).
+    AtMost(Stamp),
+}
+
+impl Precedence {
+    /// The precedence of a write that is minted at this time.
+    pub fn at(self, wall: WallTime) -> Self {
+        match self {
+            Self::AtMost(max) if wall <= max.wall() => Self::Newest,
+            other => other,
+        }
+    }
 }
 
 /// A request for one page of a bucket's keys within a partition.
@@ -485,8 +498,8 @@ pub enum RequestError {
     /// The node has no ring yet, has left the cluster, or is in a region that joins or leaves.
     #[error("this node is not a member of its cluster (its /readyz says why): ask another node")]
     NotMember,
-    /// The deadline passed before anything was sent.
-    #[error("the deadline passed before the request could be started")]
+    /// The deadline passed before anything was sent, or the client may have given up on the write.
+    #[error("the request waited too long to be started, so it has done nothing: send it again")]
     Expired,
     /// The write was sent, but too few acknowledgements arrived in time. It may still take effect.
     #[error("{acked} of {needed} acknowledgements came in time: the write may appear later")]

@@ -166,6 +166,7 @@ impl Write<'_> {
                 Stamp::mint(wall, seen)
             }
             Precedence::AboveSeen => self.context.stamp.next(),
+            Precedence::AtMost(max) => max.max(self.context.stamp.next()),
         };
         stamps.record(stamp, wall);
         let (dot, entries) = (mint(), state.entries().to_vec());

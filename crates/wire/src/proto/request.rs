@@ -7,6 +7,7 @@ use stator_core::protocol::request::{
     Evidence, ListEntry, ListPage, ListPosition, ListRequest, MemberListing, NewValue, Precedence,
     PutRequest, PutResponse, ReplicaCounts,
 };
+use stator_core::time::Stamp;
 
 use super::field::{
     bucket, byte, encode_object_key, in_range, key, object_key, partition, required,
@@ -29,6 +30,10 @@ impl From<&PutRequest> for PutRequestMessage {
             quorum: Some((&request.quorum).into()),
             is_above_seen: request.precedence == Precedence::AboveSeen,
             is_replacement: request.value == NewValue::Replacement,
+            max_stamp: match request.precedence {
+                Precedence::AtMost(stamp) => Some(stamp.to_bits()),
+                Precedence::Newest | Precedence::AboveSeen => None,
+            },
         }
     }
 }
@@ -45,10 +50,10 @@ impl TryFrom<PutRequestMessage> for PutRequest {
                 value => value,
             },
             quorum: required("put_request.quorum", message.quorum)?.try_into()?,
-            precedence: if message.is_above_seen {
-                Precedence::AboveSeen
-            } else {
-                Precedence::Newest
+            precedence: match message.max_stamp {
+                Some(bits) => Precedence::AtMost(Stamp::from_bits(bits)),
+                None if message.is_above_seen => Precedence::AboveSeen,
+                None => Precedence::Newest,
             },
         })
     }

@@ -123,6 +123,8 @@ pub(crate) struct PutRequestMessage {
     pub(crate) is_above_seen: bool,
     #[prost(bool, tag = "7")]
     pub(crate) is_replacement: bool,
+    #[prost(fixed64, optional, tag = "8")]
+    pub(crate) max_stamp: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct PutResponseMessage {

@@ -9,10 +9,11 @@ use proptest::{prop_assert, prop_assert_eq, proptest};
 use stator_core::bucket::{BucketProperties, FixedProperties, MutableProperties};
 use stator_core::identity::ActorId;
 use stator_core::object::ObjectDigest;
-use stator_core::protocol::request::{NewValue, PutRequest};
-use stator_core::time::WallTime;
+use stator_core::protocol::request::{NewValue, Precedence, PutRequest};
+use stator_core::time::{Stamp, WallTime};
 use stator_core::version::Dot;
 
+use super::super::generated::common::PutRequestMessage;
 use super::super::*;
 use super::{clusters, to_bytes, values};
 use crate::client::{
@@ -130,6 +131,13 @@ proptest! {
     #[test]
     fn calls_round_trip(call in call()) {
         prop_assert_eq!(decode_call(to_bytes(&call, encode_call)), Ok(call));
+    }
+
+    #[test]
+    fn stamp_limit_round_trips(mut request in values::put_request(), bits in any::<u64>()) {
+        request.precedence = Precedence::AtMost(Stamp::from_bits(bits));
+        let decoded = PutRequest::try_from(PutRequestMessage::from(&request));
+        prop_assert_eq!(decoded.ok(), Some(request));
     }
 
     #[test]
