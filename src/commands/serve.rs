@@ -172,7 +172,7 @@ async fn serve(
         }
     };
     let access = access_control(settings, secret, node.handle().name())?;
-    let freezes = FreezeDetector::start().map_err(|error| {
+    let freezes = FreezeDetector::start(node.handle().outage_probe()).map_err(|error| {
         Failure::new(format!("can't start a thread: {error}"))
             .with_advice("raise the limit of processes (`ulimit -u`, or TasksMax in systemd)")
     })?;

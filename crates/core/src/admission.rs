@@ -43,8 +43,6 @@ const RIVAL_TIMEOUT: Duration = Duration::from_secs(1);
 const MIN_LANE_CAPACITY: usize = 16_384;
 /// How often waiting operations are checked for their deadlines.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
-/// A shard that doesn't poll for this long was frozen or hung.
-const MIN_STALL: Duration = Duration::from_millis(500);
 
 /// Identifies a user. The default stands for all clients of a cluster without users, and for the node itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -59,8 +57,9 @@ pub enum Class {
     Capped,
     /// Part of a request that has begun, or background work. It waits until its deadline.
     Continuation,
-    /// Part of a pipeline or a transaction. Its client sends no more until it has replies, so it waits for as
-    /// long as necessary, and its timeout starts with its turn.
+    /// Part of a pipeline or a transaction. Its client sends no more until it has replies, so it is never shed, and
+    /// its timeout starts with its turn. A write that waits for a whole timeout is returned, so that it can be checked
+    /// against newer writes (rule 2).
     Pipelined,
 }
 
@@ -170,7 +169,7 @@ impl<T> Entry<T> {
     /// The reason why the entry can't wait any longer, if there is one.
     #[inline]
     fn refusal(&self, now: Instant) -> Option<RequestError> {
-        if self.class == Class::Pipelined {
+        if self.class == Class::Pipelined && self.cost == Cost::Read {
             return None;
         }
         if self.deadline.is_expired(now) {
@@ -486,21 +485,14 @@ impl<T> AdmissionQueue<T> {
     fn sweep(&mut self, now: Instant) {
         self.next_sweep_at = now.after(SWEEP_INTERVAL);
         self.concurrency.adjust(now);
-        let polled_at = self.polled_at;
-        let refusal = |entry: &Entry<T>| {
-            // The client of a write may have given up during a freeze, and written a newer value elsewhere.
-            let stall = now.since(polled_at.max(entry.arrived_at));
-            let is_abandoned = entry.cost != Cost::Read && stall > entry.timeout().max(MIN_STALL);
-            entry.refusal(now).or(is_abandoned.then_some(RequestError::Expired))
-        };
         for &index in &self.turns {
             let user = &mut self.users[index];
             for lane in &mut user.lanes {
-                if lane.entries.iter().all(|entry| refusal(entry).is_none()) {
+                if lane.entries.iter().all(|entry| entry.refusal(now).is_none()) {
                     continue;
                 }
                 for entry in std::mem::take(&mut lane.entries) {
-                    let Some(error) = refusal(&entry) else {
+                    let Some(error) = entry.refusal(now) else {
                         lane.entries.push_back(entry);
                         continue;
                     };

@@ -4,7 +4,8 @@
 //! a network failure. The client may be writing through another node by then.
 
 use stator_core::protocol::request::ListEntry;
-use stator_core::time::{Instant, MAX_CLOCK_SKEW};
+use stator_core::ring::view::View;
+use stator_core::time::{Instant, MAX_CLOCK_SKEW, Now, WallTime};
 
 use crate::{Db, Error};
 
@@ -25,14 +26,22 @@ impl BulkDelete {
     /// A typed or strong value may build on older data, such as a counter's total. So it stays only if it was
     /// written after the request timeout, until which any delete may still take effect.
     pub async fn spares(self, db: &Db<'_>, entry: &ListEntry) -> Result<bool, Error> {
-        let (written_at, now) = (entry.outline.newest_stamp().wall(), db.ttl_start());
-        let started_at = now.before(db.node.instant().since(self.started_at));
-        let cutoff = started_at.max(db.node.view().set_back_from).after(MAX_CLOCK_SKEW);
+        let written_at = entry.outline.newest_stamp().wall();
+        let now = Now { instant: db.node.instant(), wall: db.now() };
+        let view = db.node.view();
+        let cutoff = stamp_cutoff(&view, now, self.started_at);
         // A stamp from the future is from a wrong clock, and doesn't show when the key was written.
-        if !(cutoff..now.after(MAX_CLOCK_SKEW)).contains(&written_at) {
+        if !(cutoff..stamp_cutoff(&view, now, now.instant)).contains(&written_at) {
             return Ok(false);
         }
         Ok(written_at >= cutoff.after(db.timeout)
             || !entry.key.bucket().is_strong() && !db.has_typed_value(&entry.key).await?)
     }
+}
+
+/// The latest time that any node's clock may show at `instant`. A write with a later stamp was made after it.
+pub(crate) fn stamp_cutoff(view: &View, now: Now, instant: Instant) -> WallTime {
+    let fastest_now = now.wall.after(view.clock_lag);
+    let wall = fastest_now.after(instant.since(now.instant)).before(now.instant.since(instant));
+    wall.max(view.set_back_from).after(MAX_CLOCK_SKEW)
 }

@@ -20,6 +20,7 @@
 //! scan         a bucket's keys in token order, page by page
 //! keys         a bucket's keys in key order, with a prefix
 //! bulk_delete  the keys that a flush or a deletion by prefix spares
+//! input        keeps the requests of a client that has given up from undoing its later writes
 //! context      contexts as text
 //! json         the JSON form of typed values, which strong keys also store
 //! ```
@@ -30,6 +31,7 @@ mod collections;
 pub mod context;
 mod db;
 mod error;
+pub mod input;
 pub mod json;
 mod keys;
 mod node;

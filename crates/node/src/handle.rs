@@ -326,6 +326,18 @@ impl NodeHandle {
         shards.flat_map(|shard| shard.service.silent_peers.lock().clone()).collect()
     }
 
+    /// Returns a function that tells whether requests may be held up on their way to this node's APIs, because it is
+    /// cut off from the network or hangs on its disk. The function doesn't keep the node alive.
+    pub fn outage_probe(&self) -> impl Fn() -> bool + Send + use<> {
+        let me = Arc::downgrade(&self.shared.me);
+        move || {
+            me.upgrade().is_some_and(|me| {
+                let members = me.view().ring_as_member().map_or(0, |ring| ring.members.len());
+                me.peer_contact.is_lost(members, me.clock.instant()) || me.watchdog.is_stalled()
+            })
+        }
+    }
+
     pub fn me(&self) -> NodeId {
         self.shared.me.node
     }

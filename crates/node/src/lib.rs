@@ -36,6 +36,7 @@ mod node;
 mod offline;
 pub mod open_files;
 mod owner;
+mod peer_contact;
 mod pubsub;
 mod pubsub_peers;
 mod reader_slots;

@@ -23,6 +23,7 @@ use tokio::time::Instant;
 use crate::clients::ClientListener;
 use crate::clock::Clock;
 use crate::failure::Failure;
+use crate::peer_contact::PeerContact;
 use crate::reader_slots::ReaderSlots;
 use crate::shutdown::Shutdown;
 use crate::span::Traces;
@@ -54,6 +55,7 @@ pub(crate) struct Me {
     pub(crate) join_status: JoinStatus,
     pub(crate) failure: Failure,
     pub(crate) watchdog: Watchdog,
+    pub(crate) peer_contact: PeerContact,
     pub(crate) reader_slots: ReaderSlots,
     pub(crate) shutdown: Shutdown,
     /// Receives the connections of native clients.

@@ -1,14 +1,10 @@
-//! Refuses writes that waited while the process was frozen (rule 2, a write is minted once).
+//! Detects that the process has stood still (rule 2, a write is minted once).
 //!
-//! A deadline starts when the node reads a request, but the kernel keeps accepting connections and bytes for
-//! a stopped process. By the time it resumes, those clients may have given up and stored newer values through
-//! other nodes.
+//! The kernel keeps accepting connections and bytes for a stopped process. By the time it resumes, those clients may
+//! have given up and stored newer values through other nodes. So after each freeze, every socket and listener is
+//! woken to check its kernel queue: input counts as old until that is found empty ([`crate::input`]).
 //!
-//! Freezes are numbered. After each one, every socket and listener is woken to check its kernel queue. Input
-//! is assumed to predate the freeze until the queue is found empty, which happens immediately for idle
-//! connections.
-
-mod socket;
+//! The same thread records *outages*, in which the process runs but requests may not reach it.
 
 use std::collections::HashMap;
 use std::io;
@@ -19,13 +15,14 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use rustix::time::{ClockId, clock_gettime};
-use stator_core::protocol::request::RequestError;
-
-pub(crate) use self::socket::{InputAge, TrackedSocket};
+use stator_core::time;
+use stator_db::input::InputAge;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// Shorter gaps between heartbeats are common on a busy machine, and not worth waking all connections.
 const MIN_FREEZE: Duration = Duration::from_millis(500);
+/// After a freeze, peers seem silent until their next heartbeats.
+const THAW_TIME: Duration = Duration::from_secs(2);
 
 /// Unlike [`Instant`], this clock keeps running while the machine is suspended.
 #[cfg(target_os = "linux")]
@@ -33,8 +30,8 @@ const CLOCK: ClockId = ClockId::Boottime;
 #[cfg(not(target_os = "linux"))]
 const CLOCK: ClockId = ClockId::Monotonic;
 
-/// Tracks when this process was frozen. The default instance detects nothing, and knows only of freezes
-/// passed to `Self::record`.
+/// Tracks when this process was frozen, and is the clock by which input ages. The default instance detects nothing,
+/// and its clock stands still: it knows only of [`Self::record`] and [`Self::advance`].
 #[derive(Clone, Debug, Default)]
 pub struct FreezeDetector(Arc<Shared>);
 
@@ -42,7 +39,10 @@ pub struct FreezeDetector(Arc<Shared>);
 struct Shared {
     /// When the process was last seen running, or `None` if detection is disabled.
     heartbeat_ms: Option<AtomicU64>,
+    /// The clock's reading if detection is disabled.
+    manual_ms: AtomicU64,
     count: AtomicU64,
+    outage_count: AtomicU64,
     next_watcher_id: AtomicU64,
     state: Mutex<State>,
 }
@@ -52,6 +52,8 @@ struct State {
     /// Past freezes, oldest first. A new freeze replaces all shorter ones, since any request still pending
     /// from before those has also waited through the new one.
     history: Vec<Freeze>,
+    /// When the latest outage was last seen to go on.
+    outage_at: time::Instant,
     watchers: HashMap<u64, Waker>,
 }
 
@@ -59,18 +61,24 @@ struct State {
 struct Freeze {
     /// A sequence number, starting at 0.
     number: u64,
+    started_at: time::Instant,
     duration: Duration,
     detected_at: Instant,
 }
 
 impl FreezeDetector {
     /// Starts the detection thread, which exits when the last clone is dropped.
-    pub fn start() -> io::Result<Self> {
+    pub fn start(is_outage: impl Fn() -> bool + Send + 'static) -> io::Result<Self> {
         let shared = Arc::new(Shared { heartbeat_ms: Some(now_ms().into()), ..Shared::default() });
         let weak = Arc::downgrade(&shared);
         std::thread::Builder::new().name("stator-freezes".to_owned()).spawn(move || {
             while let Some(shared) = weak.upgrade() {
-                Self(shared).heartbeat();
+                let detector = Self(shared);
+                detector.now();
+                if is_outage() && !detector.has_just_thawed() {
+                    detector.record_outage();
+                }
+                drop(detector);
                 std::thread::sleep(HEARTBEAT_INTERVAL);
             }
         })?;
@@ -79,43 +87,61 @@ impl FreezeDetector {
 
     /// Records a freeze that has just ended.
     pub fn record(&self, duration: Duration) {
-        self.push(&mut self.state(), duration);
+        self.advance(duration);
+        let ended_ms = self.now().as_micros() / 1000;
+        self.push(&mut self.state(), ended_ms, duration);
     }
 
-    /// The arrival time for input that can't have been sent before `instant`.
-    pub(crate) fn arrival_after(&self, instant: Instant) -> Arrival {
-        let state = self.state();
-        let next = state.history.iter().find(|freeze| freeze.detected_at >= instant);
-        self.arrival(next.map_or_else(|| self.count(), |freeze| freeze.number))
+    fn has_just_thawed(&self) -> bool {
+        self.state().history.last().is_some_and(|freeze| freeze.detected_at.elapsed() < THAW_TIME)
     }
 
-    pub(crate) fn earliest_arrival(&self) -> Arrival {
-        self.arrival(0)
-    }
-
-    pub(crate) fn arrival_now(&self) -> Arrival {
-        self.arrival(self.count())
-    }
-
-    fn arrival(&self, next_freeze: u64) -> Arrival {
-        Arrival { freezes: self.clone(), next_freeze, deadline: None }
-    }
-
-    fn heartbeat(&self) {
-        let Some(last_ms) = &self.0.heartbeat_ms else { return };
-        let now_ms = now_ms();
-        let gap = || Duration::from_millis(now_ms.saturating_sub(last_ms.load(Ordering::Acquire)));
-        if gap() < HEARTBEAT_INTERVAL {
-            return;
+    /// Records that an outage has begun, or goes on.
+    pub fn record_outage(&self) {
+        let now = self.now();
+        if now.since(std::mem::replace(&mut self.state().outage_at, now)) >= MIN_FREEZE {
+            self.0.outage_count.fetch_add(1, Ordering::AcqRel);
         }
+    }
+
+    /// The number of outages so far.
+    #[inline]
+    pub(crate) fn outage_count(&self) -> u64 {
+        self.0.outage_count.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn last_outage_at(&self) -> time::Instant {
+        self.state().outage_at
+    }
+
+    /// Moves the clock of the default instance forward.
+    pub fn advance(&self, duration: Duration) {
+        self.0.manual_ms.fetch_add(duration.as_millis() as u64, Ordering::Relaxed);
+    }
+
+    /// Reads the clock. After the process resumes, any thread may be the first to do so, and detects the freeze.
+    #[inline]
+    pub(crate) fn now(&self) -> time::Instant {
+        let Some(heartbeat_ms) = &self.0.heartbeat_ms else {
+            return instant(self.0.manual_ms.load(Ordering::Relaxed));
+        };
+        let now_ms = now_ms();
+        if gap(heartbeat_ms, now_ms) >= HEARTBEAT_INTERVAL {
+            self.heartbeat(heartbeat_ms, now_ms);
+        }
+        instant(now_ms)
+    }
+
+    #[cold]
+    fn heartbeat(&self, heartbeat_ms: &AtomicU64, now_ms: u64) {
         let mut state = self.state();
-        let duration = gap();
+        let duration = gap(heartbeat_ms, now_ms);
         let was_frozen = duration >= MIN_FREEZE;
         if was_frozen {
-            self.push(&mut state, duration);
+            self.push(&mut state, now_ms, duration);
         }
         // Update the heartbeat last, so that a thread that sees it also sees the freeze.
-        last_ms.fetch_max(now_ms, Ordering::Release);
+        heartbeat_ms.fetch_max(now_ms, Ordering::Release);
         drop(state);
         if was_frozen {
             tracing::info!(
@@ -125,14 +151,34 @@ impl FreezeDetector {
         }
     }
 
-    fn push(&self, state: &mut State, duration: Duration) {
+    fn push(&self, state: &mut State, ended_ms: u64, duration: Duration) {
         let number = self.0.count.fetch_add(1, Ordering::AcqRel);
+        let started_at = instant(ended_ms.saturating_sub(duration.as_millis() as u64));
         state.history.retain(|freeze| freeze.duration > duration);
-        state.history.push(Freeze { number, duration, detected_at: Instant::now() });
+        state.history.push(Freeze { number, started_at, duration, detected_at: Instant::now() });
         state.watchers.values().for_each(Waker::wake_by_ref);
     }
 
-    fn count(&self) -> u64 {
+    /// The number of the first freeze that input may have waited through if it was sent after `instant`.
+    pub(crate) fn first_after(&self, instant: Instant) -> u64 {
+        let state = self.state();
+        let next = state.history.iter().find(|freeze| freeze.detected_at >= instant);
+        next.map_or_else(|| self.count(), |freeze| freeze.number)
+    }
+
+    /// Applies the freezes from the number `next` on to `age`, and advances that number.
+    #[cold]
+    pub(crate) fn report(&self, next: &mut u64, age: &mut InputAge) {
+        let state = self.state();
+        for freeze in state.history.iter().filter(|freeze| freeze.number >= *next) {
+            age.on_freeze(freeze.started_at, freeze.duration);
+        }
+        *next = self.count();
+    }
+
+    /// The number of freezes so far.
+    #[inline]
+    pub(crate) fn count(&self) -> u64 {
         self.0.count.load(Ordering::Acquire)
     }
 
@@ -141,95 +187,45 @@ impl FreezeDetector {
     }
 }
 
+const fn instant(millis: u64) -> time::Instant {
+    time::Instant::from_micros(millis * 1000)
+}
+
+fn gap(heartbeat_ms: &AtomicU64, now_ms: u64) -> Duration {
+    Duration::from_millis(now_ms.saturating_sub(heartbeat_ms.load(Ordering::Acquire)))
+}
+
 fn now_ms() -> u64 {
     let now = clock_gettime(CLOCK);
     now.tv_sec as u64 * 1000 + now.tv_nsec as u64 / 1_000_000
 }
 
-/// The earliest time at which a request may have reached this machine.
-#[derive(Clone, Debug)]
-pub(crate) struct Arrival {
-    freezes: FreezeDetector,
-    /// The number of the first freeze that the request may have waited through.
-    next_freeze: u64,
-    /// When the client abandons the request, if it has said so.
-    deadline: Option<Instant>,
-}
-
-impl Arrival {
-    pub(crate) fn with_deadline(self, deadline: Option<Instant>) -> Self {
-        Self { deadline, ..self }
-    }
-
-    /// Like [`Self::check`], but returns the timeout, shortened so that no replica mints the write after the deadline.
-    pub(crate) fn write_timeout(&self, timeout: Duration) -> Result<Duration, RequestError> {
-        self.check(timeout)?;
-        Ok(self
-            .deadline
-            .map_or(timeout, |at| timeout.min(at.saturating_duration_since(Instant::now()))))
-    }
-
-    /// Refuses a request that is past its deadline, or may have waited through a freeze longer than its timeout.
-    pub(crate) fn check(&self, timeout: Duration) -> Result<(), RequestError> {
-        if self.deadline.is_some_and(|at| at <= Instant::now()) {
-            return Err(RequestError::Expired);
-        }
-        // After the process resumes, this thread may run before the detector does.
-        self.freezes.heartbeat();
-        let is_too_long =
-            |freeze: &Freeze| freeze.number >= self.next_freeze && freeze.duration > timeout;
-        if self.precedes_freeze() && self.freezes.state().history.iter().any(is_too_long) {
-            return Err(RequestError::Expired);
-        }
-        Ok(())
-    }
-
-    fn precedes_freeze(&self) -> bool {
-        self.next_freeze < self.freezes.count()
-    }
-}
-
-/// The age of a kernel queue's contents: the bytes of a socket, or the connections of a listener.
+/// Wakes the task of a socket or a listener after every freeze, so that it checks its kernel queue.
 #[derive(Debug)]
-pub(crate) struct Backlog {
-    arrival: Arrival,
-    watcher_id: u64,
+pub(crate) struct Watcher {
+    freezes: FreezeDetector,
+    id: u64,
     /// A copy of the registered waker, which avoids taking the lock on most reads.
     waker: Option<Waker>,
 }
 
-impl Backlog {
-    pub(crate) fn new(arrival: Arrival) -> Self {
-        let watcher_id = arrival.freezes.0.next_watcher_id.fetch_add(1, Ordering::Relaxed);
-        Self { arrival, watcher_id, waker: None }
+impl Watcher {
+    pub(crate) fn new(freezes: &FreezeDetector) -> Self {
+        let id = freezes.0.next_watcher_id.fetch_add(1, Ordering::Relaxed);
+        Self { freezes: freezes.clone(), id, waker: None }
     }
 
-    pub(crate) fn arrival(&self) -> Arrival {
-        self.arrival.clone()
-    }
-
-    /// Registers the task to be woken after every freeze, so that it can call [`Self::refresh`].
-    pub(crate) fn watch(&mut self, context: &Context<'_>) {
+    pub(crate) fn register(&mut self, context: &Context<'_>) {
         if !self.waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
             let waker = self.waker.insert(context.waker().clone());
-            self.arrival.freezes.state().watchers.insert(self.watcher_id, waker.clone());
-        }
-    }
-
-    /// Checks the queue after a freeze. Once the queue is empty, all further input is known to have arrived
-    /// after the freeze.
-    pub(crate) fn refresh(&mut self, is_empty: impl FnOnce() -> bool) {
-        // Read the count first, since another freeze may follow the check.
-        let count = self.arrival.freezes.count();
-        if self.arrival.next_freeze < count && is_empty() {
-            self.arrival.next_freeze = count;
+            self.freezes.state().watchers.insert(self.id, waker.clone());
         }
     }
 }
 
-impl Drop for Backlog {
+impl Drop for Watcher {
     fn drop(&mut self) {
-        self.arrival.freezes.state().watchers.remove(&self.watcher_id);
+        self.freezes.state().watchers.remove(&self.id);
     }
 }
 

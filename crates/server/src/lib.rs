@@ -18,6 +18,7 @@ mod fault_tolerance;
 mod feed;
 mod freeze;
 pub mod http;
+mod input;
 mod listener;
 mod local;
 mod locate;

@@ -18,7 +18,8 @@ use tokio::time::{sleep_until, timeout};
 use self::pacer::Pacer;
 use crate::access::{ConnectionSlot, SPARE_CONNECTIONS};
 use crate::backend::Backend;
-use crate::freeze::{Backlog, FreezeDetector, TrackedSocket};
+use crate::freeze::{FreezeDetector, Watcher};
+use crate::input::{Input, TrackedSocket};
 use crate::socket::Socket;
 use crate::tls::AcceptError;
 
@@ -114,7 +115,8 @@ where
     let mut connections = JoinSet::new();
     let mut refusals = RefusalLog::default();
     let mut closes_at = None;
-    let mut backlog = Backlog::new(freezes.earliest_arrival());
+    let backlog = Input::since_start(freezes);
+    let mut watcher = Watcher::new(freezes);
     let mut pacer = Pacer::default();
     // The runtime of the next connection.
     let mut shard = None;
@@ -134,7 +136,8 @@ where
             // A socket belongs to the runtime that is current when it is accepted.
             shard = shard.take().or_else(|| audience.runtime());
             let _guard = shard.as_ref().map(Handle::enter);
-            let accepted = poll_accept(listener, &mut backlog, context);
+            watcher.register(context);
+            let accepted = poll_accept(listener, &backlog, context);
             if accepted.is_pending() {
                 pacer.on_empty_backlog();
             }
@@ -164,6 +167,10 @@ where
                 continue;
             }
         };
+        let input = backlog.for_connection();
+        if let Some(since) = pacer.on_accept(input.now()) {
+            input.age().on_delay(since);
+        }
         let shard = shard.take();
         if let Some(runtime) = shard.as_ref().filter(|_| closes_at.is_none()) {
             pacer.wait(runtime).await;
@@ -189,7 +196,7 @@ where
             refuse(&stream, refusal);
             continue;
         };
-        let task = serve(TrackedSocket::new(stream, backlog.arrival()), slot);
+        let task = serve(TrackedSocket::new(stream, input), slot);
         match shard {
             None => connections.spawn(task),
             Some(runtime) => connections.spawn_on(task, &runtime),
@@ -206,12 +213,11 @@ pub(crate) fn refuse(stream: &TcpStream, refusal: &[u8]) {
 /// of delayed connections has been drained.
 fn poll_accept(
     listener: &TcpListener,
-    backlog: &mut Backlog,
+    backlog: &Input,
     context: &mut Context<'_>,
 ) -> Poll<io::Result<TcpStream>> {
-    backlog.watch(context);
     let mut accepted = None;
-    backlog.refresh(|| {
+    backlog.age().check_queue(|| {
         accepted = match try_accept(listener) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => None,
             result => Some(result),

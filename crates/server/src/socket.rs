@@ -9,7 +9,7 @@ use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
-use crate::freeze::{InputAge, TrackedSocket};
+use crate::input::{Input, TrackedSocket};
 
 #[derive(Debug)]
 pub(crate) enum Socket {
@@ -23,11 +23,11 @@ impl Socket {
         self.tracked().tcp()
     }
 
-    pub(crate) fn input(&self) -> &Arc<InputAge> {
+    pub(crate) fn input(&self) -> &Arc<Input> {
         self.tracked().input()
     }
 
-    fn tracked(&self) -> &TrackedSocket {
+    pub(crate) fn tracked(&self) -> &TrackedSocket {
         match self {
             Self::Plain(stream) => stream,
             Self::Tls(stream) => stream.get_ref().0,

@@ -23,7 +23,7 @@ use tokio_rustls::TlsAcceptor;
 
 use self::leaf::Leaf;
 use crate::clock;
-use crate::freeze::TrackedSocket;
+use crate::input::TrackedSocket;
 use crate::socket::Socket;
 
 /// The TLS handshake record type, which is the first byte of a TLS connection. No plaintext request starts

@@ -164,11 +164,11 @@ fn each_class_waits_for_its_own_time() {
 }
 
 #[test]
-fn pipelined_writes_expire_in_a_freeze() {
+fn pipelined_write_is_returned_after_its_timeout() {
     let mut rig = Rig::new(100);
     rig.push(0, Class::Pipelined, SMALL, 1);
     rig.push(0, Class::Pipelined, Cost::Read, 1);
-    rig.now = rig.now.after(2 * TIMEOUT);
+    rig.now = rig.now.after(TIMEOUT);
     assert_eq!((rig.poll().len(), &rig.refusals[..]), (1, &[RequestError::Expired][..]));
     assert!(rig.permits[0].is_read);
 }

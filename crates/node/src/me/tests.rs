@@ -27,6 +27,7 @@ pub(crate) fn me(node: NodeId, secret: &[u8]) -> Me {
         join_status: JoinStatus::default(),
         failure: Failure::new(),
         watchdog: Watchdog::new(2),
+        peer_contact: PeerContact::default(),
         reader_slots: crate::reader_slots::ReaderSlots::default(),
         shutdown: Shutdown::new(),
         clients: ClientListener::default(),

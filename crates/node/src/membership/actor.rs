@@ -168,7 +168,11 @@ impl Actor {
 
     async fn step(&mut self, input: MembershipInput) {
         let mut effects = Vec::new();
-        self.machine.step(self.setup.me.clock.now(), input, &mut effects);
+        let now = self.setup.me.clock.now();
+        if let MembershipInput::Peer { from, .. } = &input {
+            self.setup.me.peer_contact.on_message(*from, now.instant);
+        }
+        self.machine.step(now, input, &mut effects);
         self.apply(effects).await;
     }
 

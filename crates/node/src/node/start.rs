@@ -42,6 +42,7 @@ use crate::me::{JoinStatus, Me, SecretMismatch};
 use crate::membership::{self, ReadinessGate};
 use crate::open_files;
 use crate::owner::{self, ClaimOutcome};
+use crate::peer_contact::PeerContact;
 use crate::pubsub_peers::PubSubPeers;
 use crate::reader_slots::ReaderSlots;
 use crate::salvage::{Loss, salvage};
@@ -412,6 +413,7 @@ impl NodeParts {
             has_left: false.into(),
             failure: Failure::new(),
             watchdog: Watchdog::new(config.shards),
+            peer_contact: PeerContact::default(),
             reader_slots: ReaderSlots::default(),
             shutdown: Shutdown::new(),
             clients: ClientListener::default(),

@@ -2,24 +2,29 @@
 //! matter how many operations it takes internally.
 
 use std::collections::BTreeMap;
+use std::ops::DerefMut;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use stator_core::access::{Denied, Limits, UserName};
-use stator_core::admission::Class;
+use stator_core::admission::{Class, Origin};
 use stator_core::membership::admin::AdminRequest;
 use stator_core::object::BucketName;
 use stator_core::protocol::request::{
     ClientResult, Operation, RequestError, Response, StrongOutcome,
 };
+use stator_core::ring::view::View;
 use stator_core::strong::{Change, Condition, Work};
+use stator_core::time::{self, WallTime};
+use stator_db::input::{Connection, InputAge, InputGuard, Step};
 
 use super::GuardedBackend;
 use super::guarded::has_any_permission;
 use super::rate_limit::{Demand, Priority};
-use crate::freeze::Arrival;
+use crate::clock;
+use crate::input::Arrival;
 use crate::memory::Memory;
 
 /// The number of requests to charge to each bucket for a batch.
@@ -29,6 +34,7 @@ pub(crate) type RequestCounts = BTreeMap<BucketName, u32>;
 pub(crate) struct Admission {
     client: Arc<GuardedBackend>,
     arrival: Arrival,
+    guard: InputGuard,
     /// The class of the request's first operation.
     class: Class,
     has_started: AtomicBool,
@@ -45,10 +51,20 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    pub(crate) fn new(client: &Arc<GuardedBackend>, class: Class, arrival: Arrival) -> Self {
+    /// The client of the request may give up after `timeout` without a reply.
+    pub(crate) fn new(
+        client: &Arc<GuardedBackend>,
+        class: Class,
+        arrival: Arrival,
+        timeout: Duration,
+    ) -> Self {
         Self {
             client: Arc::clone(client),
             arrival,
+            guard: match class {
+                Class::Pipelined => InputGuard::patient(timeout),
+                _ => InputGuard::new(timeout),
+            },
             class,
             has_started: AtomicBool::new(false),
             is_shed: AtomicBool::new(false),
@@ -59,9 +75,14 @@ impl Admission {
         }
     }
 
-    /// Like [`Self::new`], for a request that was already counted as part of its batch.
-    pub(crate) fn in_batch(client: &Arc<GuardedBackend>, class: Class, arrival: Arrival) -> Self {
-        Self { is_counted: true, ..Self::new(client, class, arrival) }
+    /// Marks a request that was already counted as part of its batch.
+    pub(crate) fn in_batch(self) -> Self {
+        Self { is_counted: true, ..self }
+    }
+
+    /// Announces a flush or a deletion by prefix.
+    pub(crate) fn start_bulk_delete(&self) {
+        self.guard.start_bulk_delete(self);
     }
 
     pub(crate) fn client(&self) -> &Arc<GuardedBackend> {
@@ -88,25 +109,7 @@ impl Admission {
         if self.client.node.is_restricted() {
             Box::pin(self.check(&operation)).await.map_err(Box::new)?;
         }
-        let timeout =
-            if operation.is_write() { self.arrival.write_timeout(timeout)? } else { timeout };
-        let is_first = !self.has_started.swap(true, Ordering::Relaxed);
-        let class = if is_first || self.class == Class::Pipelined {
-            self.class
-        } else if self.is_shed.load(Ordering::Relaxed) {
-            return Err(RequestError::Overloaded);
-        } else {
-            Class::Continuation
-        };
-        let reply = self.client.execute(class, operation, timeout).await;
-        match &reply {
-            Ok(response) => self.record(response),
-            Err(RequestError::Overloaded) if is_first => {
-                self.is_shed.store(true, Ordering::Relaxed);
-            }
-            Err(_) => {}
-        }
-        reply
+        self.guard.execute(self, operation, timeout).await
     }
 
     fn record(&self, response: &Response) {
@@ -154,6 +157,59 @@ impl Admission {
         let decision = decide();
         quota_decisions.push((bucket.clone(), decision.clone()));
         decision
+    }
+}
+
+impl Connection for Admission {
+    #[inline]
+    fn age(&self) -> impl DerefMut<Target = InputAge> {
+        self.arrival.input.age()
+    }
+
+    #[inline]
+    fn instant(&self) -> time::Instant {
+        self.arrival.input.now()
+    }
+
+    fn wall_time(&self) -> WallTime {
+        clock::now()
+    }
+
+    fn view(&self) -> Arc<View> {
+        self.client.node.view()
+    }
+
+    fn on_timeout(&self) {
+        self.arrival.on_timeout();
+    }
+
+    async fn send(&self, step: Step, operation: Operation, timeout: Duration) -> ClientResult {
+        let timeout =
+            if operation.is_write() { self.arrival.write_timeout(timeout)? } else { timeout };
+        let is_first = !self.has_started.swap(true, Ordering::Relaxed);
+        let class = match step {
+            _ if !is_first && self.is_shed.load(Ordering::Relaxed) => {
+                return Err(RequestError::Overloaded);
+            }
+            Step::Request | Step::Check if is_first || self.class == Class::Pipelined => self.class,
+            _ => Class::Continuation,
+        };
+        let response = match step {
+            Step::Request | Step::LateWrite => self.client.execute(class, operation, timeout),
+            Step::Check | Step::Confirmation => {
+                let origin = Origin { user: self.client.user_id(), class };
+                self.client.node.request_from(origin, operation, timeout)
+            }
+        };
+        let reply = response.await;
+        match &reply {
+            Ok(response) => self.record(response),
+            Err(RequestError::Overloaded) if is_first && self.class != Class::Pipelined => {
+                self.is_shed.store(true, Ordering::Relaxed);
+            }
+            Err(_) => {}
+        }
+        reply
     }
 }
 

@@ -1,23 +1,33 @@
+use stator_core::protocol::request::RequestError;
+
 use super::*;
+use crate::input::Input;
+
+fn new_input(freezes: &FreezeDetector) -> Input {
+    let input = Input::since_start(freezes);
+    input.age().check_queue(|| true);
+    input.for_connection()
+}
 
 #[test]
 fn longest_freeze_since_arrival_applies() {
     let freezes = FreezeDetector::default();
     let arrivals = [1, 9, 2, 3, 3].map(|seconds| {
-        let arrival = freezes.arrival_now();
+        let arrival = new_input(&freezes);
         freezes.record(Duration::from_secs(seconds));
         arrival
     });
-    let min_timeout = |arrival: Arrival| {
+    let min_timeout = |arrival: Input| {
         (0..20).find(|&seconds| arrival.check(Duration::from_secs(seconds)).is_ok())
     };
     assert_eq!(arrivals.map(min_timeout), [9, 9, 3, 3, 3].map(Some));
-    assert_eq!(min_timeout(freezes.arrival_now()), Some(0));
+    assert_eq!(min_timeout(new_input(&freezes)), Some(0));
 }
 
 #[test]
 fn write_detects_freeze_before_detector_thread() {
     let heartbeat_ms = Some((now_ms() - 3000).into());
     let freezes = FreezeDetector(Arc::new(Shared { heartbeat_ms, ..Shared::default() }));
-    assert_eq!(freezes.arrival_now().check(Duration::from_secs(2)), Err(RequestError::Expired));
+    let result = Input::since_start(&freezes).check(Duration::from_secs(2));
+    assert_eq!(result, Err(RequestError::Expired));
 }

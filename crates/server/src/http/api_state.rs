@@ -9,7 +9,7 @@ use stator_client::StalenessDocument;
 use stator_core::access::Permission;
 use stator_core::admission::Class;
 use stator_core::object::{BucketName, ObjectKey};
-use stator_db::{Db, RequestBudget};
+use stator_db::{BulkDelete, Db, RequestBudget};
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -17,7 +17,6 @@ use tokio::time::Instant;
 use crate::access::{Admission, Caller, GuardedBackend, RequestCounts, Resource};
 use crate::backend::Backend;
 use crate::clock;
-use crate::freeze::Arrival;
 use crate::http::HttpConfig;
 use crate::http::console_state::ConsoleState;
 use crate::http::history::History;
@@ -25,6 +24,7 @@ use crate::http::problem::{Problem, kind};
 use crate::http::query::DbOptions;
 use crate::http::requests::RequestTracker;
 use crate::http::usage_snapshot::UsageSnapshot;
+use crate::input::{Arrival, Input};
 use crate::local::LocalNode;
 use crate::memory::{IsNext, Memory, Workspace};
 use crate::workers::Placement;
@@ -127,8 +127,12 @@ impl ApiState {
         let admission = match &self.node {
             LocalNode::Request(admission) => Arc::clone(admission),
             LocalNode::Internal(_) => {
-                let arrival = arrival.unwrap_or_else(|| self.config.freezes.arrival_now());
-                Arc::new(Admission::new(&self.client, Class::Capped, arrival))
+                let arrival = arrival.unwrap_or_else(|| {
+                    let input = Input::since(&self.config.freezes, std::time::Instant::now());
+                    Arrival::new(Arc::new(input), None)
+                });
+                let timeout = self.config.request_timeout;
+                Arc::new(Admission::new(&self.client, Class::Capped, arrival, timeout))
             }
         };
         let memory = self.client.memory_share(&self.config.memory);
@@ -148,6 +152,14 @@ impl ApiState {
     pub(super) fn check_arrival(&self) -> Result<(), Problem> {
         let LocalNode::Request(admission) = &self.node else { return Ok(()) };
         admission.arrival().check(self.config.request_timeout).map_err(Problem::from_write)
+    }
+
+    /// Starts a deletion of all the keys in a listing.
+    pub(super) fn start_bulk_delete(&self, options: DbOptions) -> BulkDelete {
+        if let LocalNode::Request(admission) = &self.node {
+            admission.start_bulk_delete();
+        }
+        BulkDelete::start(&self.db(options))
     }
 
     /// Charges the request to the rate limits as a batch. Without this call, it is charged once, at its first

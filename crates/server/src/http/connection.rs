@@ -23,6 +23,7 @@ use hyper::server::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::graceful::GracefulConnection;
 use parking_lot::Mutex;
+use stator_db::input::Reading;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -33,11 +34,11 @@ use self::prefixed::Prefixed;
 use self::service::{ConnectionService, ConnectionState};
 use crate::access::ConnectionSlot;
 use crate::backend::Backend;
-use crate::freeze::TrackedSocket;
 use crate::http::api_state::{ApiState, SharedApi};
 use crate::http::router::{Client, Router};
 use crate::http::sign_in::Peer;
 use crate::http::{HttpConfig, node};
+use crate::input::TrackedSocket;
 use crate::listener::{self, Audience, ConnectionLimits};
 use crate::socket::Socket;
 use crate::tls::AppProtocol;
@@ -227,7 +228,7 @@ impl Server {
             address: stream.tcp().peer_addr().ok().map(|address| address.ip().to_canonical()),
             is_encrypted: matches!(stream, Socket::Tls(_)),
         };
-        stream.input().set_consumed(true);
+        stream.input().age().set_reading(Reading::BetweenRequests);
         let preamble = Preamble::read(&mut stream, &self.api.memory);
         let preamble = tokio::time::timeout(head_timeout, preamble);
         let result = tokio::select! {
@@ -263,7 +264,7 @@ impl Server {
         let Preamble { version, buffered, target, reservation: _reservation } = preamble;
         let input = Arc::clone(stream.input());
         // The preamble's bytes have not been parsed yet.
-        input.set_consumed(false);
+        input.age().set_reading(Reading::Paused);
         let io = TokioIo::new(Prefixed::new(buffered, stream));
         let mut http1 = self.http1.clone();
         // Disable keep-alive after extracting a long target, because the start of the next request line can't
@@ -300,7 +301,7 @@ impl Server {
             let poll = serving.as_mut().poll(context);
             // hyper starts every buffered request before it reads again, so the input so far counts as
             // consumed.
-            input.set_consumed(true);
+            input.age().set_reading(Reading::BetweenRequests);
             poll
         });
         tokio::select! {

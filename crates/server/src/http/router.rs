@@ -15,7 +15,6 @@ use stator_core::access;
 use stator_db::Resources;
 
 use crate::access::{Caller, ConnectionSlot, Requirement};
-use crate::freeze::Arrival;
 use crate::http::api_state::SharedApi;
 use crate::http::guard::{self, RouteClass};
 use crate::http::problem::{HandlerResult, Intent, Problem, kind};
@@ -24,6 +23,7 @@ use crate::http::{
     backup, batch, body, bucket, changes, cluster, console, deadline, health, kv, locate, metrics,
     ndjson, node, openapi, replica, rescue, sign_in, staleness, stored, top, users,
 };
+use crate::input::Arrival;
 use crate::memory::{ResponseMemory, Workspace};
 use crate::workers;
 

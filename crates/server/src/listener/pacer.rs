@@ -4,8 +4,10 @@
 //! a limit, an overloaded node would end up doing nothing else. A connection that waits in the kernel's backlog
 //! costs nothing, so the open ones are served first, and their clients can reuse them.
 
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use stator_core::time;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 
@@ -19,17 +21,32 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(250);
 /// If the backlog hasn't been empty for this long, a client that has closed its side has probably given up.
 /// Otherwise it may still wait for a response, as `nc -N` does.
 const MIN_ABANDON_TIME: Duration = Duration::from_secs(2);
+/// The most connections that a listener's backlog holds.
+const MAX_BACKLOG: usize = 129;
 
 #[derive(Debug, Default)]
 pub(super) struct Pacer {
     burst: usize,
     /// When the first connection was accepted after the backlog was last empty.
     busy_since: Option<Instant>,
+    /// When the latest connections were accepted, back to the last time that the backlog was empty.
+    accepted_at: VecDeque<time::Instant>,
 }
 
 impl Pacer {
-    pub(super) const fn on_empty_backlog(&mut self) {
+    pub(super) fn on_empty_backlog(&mut self) {
         self.busy_since = None;
+        self.accepted_at.clear();
+    }
+
+    /// Returns the time since which a newly accepted connection may have waited, if the backlog has stood for long.
+    pub(super) fn on_accept(&mut self, now: time::Instant) -> Option<time::Instant> {
+        self.accepted_at.push_back(now);
+        let since = self.accepted_at[0];
+        if self.accepted_at.len() > MAX_BACKLOG {
+            self.accepted_at.pop_front();
+        }
+        (now.since(since) >= MIN_FLOOD_TIME).then_some(since)
     }
 
     /// Whether the client of a newly accepted connection has given up while it was in the backlog.
@@ -82,6 +99,16 @@ mod tests {
         pacer.busy_since = Instant::now().checked_sub(MIN_FLOOD_TIME);
         assert!(pacer.wait(hung.handle()).now_or_never().is_none(), "a flood has no bursts");
         hung.shutdown_background();
+    }
+
+    #[test]
+    fn connection_is_as_old_as_its_place_in_the_backlog_allows() {
+        let at = |millis: u64| time::Instant::from_micros(millis * 1000);
+        let mut pacer = Pacer::default();
+        assert!((0..10_000).all(|millis| pacer.on_accept(at(millis)).is_none()), "it moves fast");
+        assert_eq!(pacer.on_accept(at(13_000)), Some(at(10_000 - MAX_BACKLOG as u64)));
+        pacer.on_empty_backlog();
+        assert_eq!(pacer.on_accept(at(20_000)), None);
     }
 
     #[cfg(target_os = "linux")]

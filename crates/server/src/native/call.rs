@@ -24,7 +24,7 @@ use super::api_state::SharedApi;
 use super::topology;
 use crate::access::{Admission, Credentials, GuardedBackend, Requirement};
 use crate::clock;
-use crate::freeze::Arrival;
+use crate::input::Arrival;
 use crate::local::LocalNode;
 use crate::memory::Workspace;
 use crate::workers::Placement;
@@ -60,7 +60,8 @@ impl Call {
     /// Executes the call. Returns its id, the newest known ring version, and the result.
     pub(super) async fn execute(self) -> (u64, RingVersion, CallOutcome) {
         let Self { api, node, id, deadline, request, arrival } = self;
-        let admission = Admission::new(&node, Class::Interactive, arrival);
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let admission = Admission::new(&node, Class::Interactive, arrival, timeout);
         let workspace = Workspace::new(node.memory_share(&api.memory), Placement::default(), None);
         let (local, budget) = (LocalNode::Request(Arc::new(admission)), workspace.budget());
         let cx = CallContext { api: Arc::clone(&api), local, node, budget, deadline };

@@ -28,7 +28,7 @@ use super::api_state::{ApiState, SharedApi};
 use super::call::Call;
 use crate::access::{ConnectionSlot, GuardedBackend};
 use crate::backend::Backend;
-use crate::freeze::TrackedSocket;
+use crate::input::{Input, TrackedSocket};
 use crate::listener::{self, ConnectionLimits};
 
 /// Serves native clients until `shutdown` resolves, then lets in-flight calls finish.
@@ -125,7 +125,7 @@ async fn serve_connection(
     closing: watch::Receiver<()>,
 ) -> io::Result<()> {
     let (read, write) = TcpStream::from_std(client.stream)?.into_split();
-    let read = TrackedSocket::new(read, api.config.freezes.arrival_after(client.welcomed_at));
+    let read = TrackedSocket::new(read, Input::since(&api.config.freezes, client.welcomed_at));
     let (responses, receiver) = mpsc::channel(MAX_CALLS + 1);
     let frame_writer =
         Writer::new(write, client.transport.sealer, api.limits.head_timeout, &api.memory);

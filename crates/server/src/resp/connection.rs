@@ -46,7 +46,7 @@ use super::subscriptions::SubscriptionEvent;
 use super::{commands, failover, permissions, rates};
 use crate::access::{Caller, ConnectionSlot, GuardedBackend, Requirement};
 use crate::backend::Backend;
-use crate::freeze::TrackedSocket;
+use crate::input::TrackedSocket;
 use crate::listener::{self, ConnectionLimits};
 use crate::memory::{Reservation, StallTracker};
 use crate::socket::Socket;
@@ -162,8 +162,6 @@ struct Connection {
     departure: Departure,
     /// Whether the last data command was part of a pipeline.
     is_pipelining: bool,
-    /// Whether the commands of a transaction are being executed.
-    is_executing_transaction: bool,
     /// Whether all commands that were read have started, so that stopping skips none.
     has_started_all: bool,
     /// Whether to close the connection once the commands that have arrived are answered.
@@ -189,8 +187,9 @@ impl Connection {
         let node = GuardedBackend::new(Arc::clone(&api.backend), access, Caller::Anonymous, from);
         let node = Arc::new(node);
         let input = Arc::clone(stream.input());
+        let timeout = api.config.request_timeout;
         Self {
-            stream: Stream::new(stream, api.limits, closing, Arc::clone(&stall_tracker)),
+            stream: Stream::new(stream, api.limits, timeout, closing, Arc::clone(&stall_tracker)),
             stall_tracker,
             executor: Arc::new(Executor::new(Arc::clone(&api), Arc::clone(&node), input)),
             client: Client::new(api.next_client_id(), node),
@@ -203,7 +202,6 @@ impl Connection {
             slot,
             departure: Departure::default(),
             is_pipelining: false,
-            is_executing_transaction: false,
             has_started_all: false,
             is_draining: false,
             is_eof: false,
@@ -244,9 +242,8 @@ impl Connection {
                 }
                 let is_idle = !self.parser.is_mid_request() && self.read_buf.is_empty();
                 if self.has_replied {
-                    self.executor.input.renew();
+                    self.executor.input.age().renew();
                 }
-                self.executor.input.set_waiting(!is_idle);
                 let mode = if is_idle { ReadMode::Idle } else { ReadMode::MidCommand };
                 if is_idle && self.client.subscriptions.count() > 0 {
                     if self.listen().await? == Flow::Close {
@@ -281,6 +278,7 @@ impl Connection {
             }
             received = self.client.subscriptions.next(&self.client.node) => received,
         };
+        self.stream.stop_waiting();
         let notifications = match received {
             Ok(SubscriptionEvent::Notifications(notifications)) => notifications,
             Ok(SubscriptionEvent::Messages(messages)) => {
@@ -325,7 +323,6 @@ impl Connection {
 
     /// Executes all buffered commands and sends their replies.
     async fn process_input(&mut self) -> io::Result<Flow> {
-        self.executor.input.set_consumed(false);
         loop {
             match self.parser.next(&mut self.read_buf) {
                 Ok(Some(ParseOutcome::Request(request))) => self.dispatch(request).await?,
@@ -383,7 +380,7 @@ impl Connection {
         }
         self.start(command, arguments).await?;
         let Some(plan) = self.client.next.take() else { return Ok(()) };
-        self.is_executing_transaction = true;
+        self.stream.is_mid_transaction = true;
         match plan {
             ExecPlan::Atomic(step) => {
                 // Runs exclusively, regardless of its keys.
@@ -394,7 +391,7 @@ impl Connection {
             ExecPlan::Mixed(plan) => Box::pin(self.execute_mixed(database, *plan)).await?,
             ExecPlan::Sequential(queued) => self.execute_in_order(queued).await?,
         }
-        self.is_executing_transaction = false;
+        self.stream.is_mid_transaction = false;
         Ok(())
     }
 
@@ -437,7 +434,7 @@ impl Connection {
         }
         // The last command of a pipeline may be alone by the time it starts.
         let was_pipelining = std::mem::replace(&mut self.is_pipelining, !is_alone);
-        let is_patient = !is_alone || was_pipelining || self.is_executing_transaction;
+        let is_patient = !is_alone || was_pipelining || self.stream.is_mid_transaction;
         let class = if is_patient { Class::Pipelined } else { Class::Interactive };
         if !matches!(command.access, Access::None | Access::Reads | Access::Scans) {
             self.departure.on_write();
@@ -460,9 +457,9 @@ impl Connection {
         if let Err(failure) = self.sign_in(command, arguments).await? {
             return self.reply(Err(failure)).await;
         }
-        // After a freeze, refuse `PUBLISH` too: the message may announce a write that was refused.
+        // After a freeze or a timeout, refuse `PUBLISH` too: the message may announce a write that was refused.
         if session == SessionCommand::Publish
-            && let Err(error) = self.executor.input.arrival().check(self.api.config.request_timeout)
+            && let Err(error) = self.executor.input.check(self.api.config.request_timeout)
         {
             return self.reply(Err(error.into())).await;
         }

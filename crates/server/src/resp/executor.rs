@@ -17,13 +17,14 @@ use stator_core::ring::view::View;
 use stator_core::time::{Instant, WallTime};
 use stator_db::{Db, KeyLock, Meter, Node, Resources};
 use stator_redis::{
-    AtomicStep, Client, Command, CommandResult, Failure, Host, Reply, Script, ScriptCommands,
+    Access, AtomicStep, Client, Command, CommandResult, Failure, Host, Reply, Script,
+    ScriptCommands,
 };
 
 use super::api_state::SharedApi;
 use super::batch::{InFlight, Response};
 use crate::access::{Admission, GuardedBackend, Resource};
-use crate::freeze::InputAge;
+use crate::input::{Arrival, Input};
 use crate::local::LocalNode;
 use crate::memory::Workspace;
 use crate::workers::Placement;
@@ -36,8 +37,7 @@ pub(super) struct Executor {
     api: SharedApi,
     client: Arc<GuardedBackend>,
     local: LocalNode,
-    /// The age of the connection's input. Only changes while no command is in flight.
-    pub(super) input: Arc<InputAge>,
+    pub(super) input: Arc<Input>,
     /// The thread placement of the connection and all its commands.
     pub(super) placement: Placement,
     started: AtomicU64,
@@ -60,7 +60,7 @@ struct CommandResources {
 }
 
 impl Executor {
-    pub(super) fn new(api: SharedApi, client: Arc<GuardedBackend>, input: Arc<InputAge>) -> Self {
+    pub(super) fn new(api: SharedApi, client: Arc<GuardedBackend>, input: Arc<Input>) -> Self {
         let (placement, started, replied) = Default::default();
         let local = LocalNode::Internal(Arc::<GuardedBackend>::clone(&client));
         Self { api, client, local, input, placement, started, replied }
@@ -77,6 +77,9 @@ impl Executor {
         Box::pin(async move {
             let host = &*meter.resources().executor;
             let (node, budget) = (host.node(class), meter.budget());
+            if command.access == Access::Clears {
+                node.admission.start_bulk_delete();
+            }
             let db = host.db(&node).with_budget(&budget);
             let result = Client { db: &db, host, database }.execute(command, &arguments).await;
             meter.resources().response(result)
@@ -105,10 +108,10 @@ impl Executor {
     }
 
     fn node(&self, class: Class) -> CommandNode<'_> {
-        CommandNode {
-            executor: self,
-            admission: Admission::in_batch(&self.client, class, self.input.arrival()),
-        }
+        let arrival = Arrival::new(Arc::clone(&self.input), None);
+        let timeout = self.api.config.request_timeout;
+        let admission = Admission::new(&self.client, class, arrival, timeout).in_batch();
+        CommandNode { executor: self, admission }
     }
 
     fn db<'a>(&self, node: &'a CommandNode<'a>) -> Db<'a> {

@@ -7,6 +7,7 @@ use tokio_rustls::TlsConnector;
 
 use super::*;
 use crate::freeze::FreezeDetector;
+use crate::input::Input;
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 
@@ -40,7 +41,7 @@ async fn connect(
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let stream = TcpStream::connect(listener.local_addr()?).await?;
     let (accepted, _) = listener.accept().await?;
-    let accepted = TrackedSocket::new(accepted, FreezeDetector::default().arrival_now());
+    let accepted = TrackedSocket::new(accepted, Input::since_start(&FreezeDetector::default()));
     let mut roots = RootCertStore::empty();
     roots.add(trusted).expect("a certificate");
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());

@@ -5,15 +5,37 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
-use stator_core::protocol::request::Operation;
+use stator_core::protocol::request::{Operation, RequestError};
 use stator_server::{ConnectionLimits, FreezeDetector, HttpConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::client::{Api, RawResponse, TIMEOUT, read_all};
-use crate::fake::Fake;
+use crate::fake::{Fake, default_response};
 
 pub(crate) const FREEZE: Duration = Duration::from_secs(6);
+
+/// A node at which each request for the key `slow` times out, and each one for `long` takes as long but succeeds.
+pub(crate) fn slow_node(clock: &FreezeDetector) -> Arc<Fake> {
+    let clock = clock.clone();
+    Fake::with_handler(move |operation| {
+        let name = operation.key().map_or(&[][..], |key| key.key().as_bytes());
+        if name == b"slow" || name == b"long" {
+            clock.advance(FREEZE);
+        }
+        match (name, operation.is_write()) {
+            (b"slow", true) => Err(RequestError::Indeterminate { needed: 2, acked: 1 }),
+            (b"slow", false) => Err(RequestError::ReadTimeout { needed: 2, received: 1 }),
+            _ => Ok(default_response(operation)),
+        }
+    })
+}
+
+async fn open_slow() -> (Api, Arc<Fake>) {
+    let config = HttpConfig::default();
+    let fake = slow_node(&config.freezes);
+    (Api::with_config(fake.clone(), config, ConnectionLimits::default()).await, fake)
+}
 
 async fn open() -> (Api, Arc<Fake>, FreezeDetector) {
     let (fake, config) = (Fake::new(), HttpConfig::default());
@@ -108,5 +130,51 @@ async fn prefix_delete_stops_on_disconnect() {
     assert!(closed.is_ok(), "the API drops the connection");
     fake.gate.release(1000);
     assert_eq!(api.put("/v1/kv/b/k", b"new").await.status, 204);
+    assert!(matches!(fake.operations()[..], [Operation::Put(_)]));
+}
+
+#[tokio::test]
+async fn batch_checks_late_writes_and_refuses_those_behind_a_timeout() {
+    for (first, expected) in
+        [("slow", &["get slow"][..]), ("long", &["get long", "get k", "put k"])]
+    {
+        let (api, fake) = open_slow().await;
+        let body =
+            format!(r#"[{{"op":"get","key":"{first}"}},{{"op":"put","key":"k","text":"v"}}]"#);
+        let response = read_all(&mut send_unaccepted(&api, "POST /v1/batch", &body)).await;
+        assert_eq!(response.text().contains("/expired"), first == "slow");
+        assert_eq!(fake.gate.wait_for_started(1).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn pipelined_request_is_refused_behind_a_timeout() {
+    let (api, fake) = open_slow().await;
+    let mut stream = api.connect().await;
+    let requests = "GET /v1/kv/b/slow HTTP/1.1\r\nHost: localhost\r\n\r\n\
+                    DELETE /v1/kv/b/k HTTP/1.1\r\nHost: localhost\r\n\r\n";
+    stream.write_all(requests.as_bytes()).await.expect("the API is open");
+    let mut responses = Vec::new();
+    while !String::from_utf8_lossy(&responses).contains("/expired")
+        || !responses.ends_with(b"}\n") && !responses.ends_with(b"}")
+    {
+        assert_ne!(stream.read_buf(&mut responses).await.expect("the API is open"), 0);
+        assert_eq!(fake.operations().len(), 1);
+    }
+    send_put(&mut stream).await;
+    assert_eq!(read_status(&mut stream).await, 204);
+}
+
+#[tokio::test]
+async fn slow_upload_is_not_late() {
+    let (api, fake, clock) = open().await;
+    let mut stream = api.connect().await;
+    let head = "PUT /v1/kv/b/k HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: 1\r\n\r\n";
+    stream.write_all(head.as_bytes()).await.expect("the API is open");
+    let mut interim = [0; 25];
+    stream.read_exact(&mut interim).await.expect("the API waits for the body");
+    clock.advance(FREEZE);
+    stream.write_all(b"v").await.expect("the API is open");
+    assert_eq!(read_status(&mut stream).await, 204);
     assert!(matches!(fake.operations()[..], [Operation::Put(_)]));
 }

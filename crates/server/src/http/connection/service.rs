@@ -26,11 +26,11 @@ use stator_node::ServiceLevel;
 use super::outbound::ResponseTracker;
 use super::tracked_body::TrackedBody;
 use super::upload::Upload;
-use crate::freeze::{Arrival, InputAge};
 use crate::http::api_state::SharedApi;
 use crate::http::body::no_memory;
 use crate::http::path::LongTarget;
 use crate::http::router::{Client, Router};
+use crate::input::{Arrival, Input, Queue};
 use crate::memory::ResponseMemory;
 
 /// Request heads larger than this must reserve memory.
@@ -45,7 +45,7 @@ pub(super) struct ConnectionState {
     /// The extracted long target of the connection's only request, if any.
     pub(super) target: Option<LongTarget>,
     pub(super) client: Client,
-    pub(super) input: Arc<InputAge>,
+    pub(super) input: Arc<Input>,
 }
 
 impl Service<http::Request<Incoming>> for ConnectionService {
@@ -57,11 +57,13 @@ impl Service<http::Request<Incoming>> for ConnectionService {
         if let Some(target) = &self.0.target {
             request.extensions_mut().insert(target.clone());
         }
-        let (this, arrival) = (Arc::clone(&self.0), self.0.input.arrival());
+        let this = Arc::clone(&self.0);
+        let is_http1 = request.version() < Version::HTTP_2;
+        let queue = is_http1.then(|| Queue::Sequential(Arc::clone(&this.input)));
+        let arrival = Arrival::new(this.input.for_request(), queue);
         this.tracker.on_request();
         Box::pin(async move {
             let is_chunked = request.headers().contains_key(TRANSFER_ENCODING);
-            let is_http1 = request.version() < Version::HTTP_2;
             let mut response = this.handle(request, arrival).await;
             this.tracker.on_response();
             let is_isolated = response.status().is_server_error()
@@ -83,7 +85,8 @@ impl ConnectionState {
         let (body, upload) = if body.is_end_stream() {
             (Body::empty(), None)
         } else {
-            let upload = Upload::new(&head.headers, body);
+            let input = Arc::clone(&arrival.input);
+            let upload = Upload::new(&head.headers, body, input, self.api.config.request_timeout);
             (Body::new(upload.clone()), Some(upload))
         };
         let response = self.route(Request::from_parts(head, body), arrival).await;

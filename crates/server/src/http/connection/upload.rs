@@ -12,7 +12,10 @@ use http::header::EXPECT;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
+use stator_db::input::Reading;
 use tokio::time::timeout;
+
+use crate::input::Input;
 
 /// How long to drain the rest of a body.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,12 +30,20 @@ struct State {
     /// Whether the client is sending the body. A client that expects `100 Continue` starts only after the
     /// first read.
     is_sending: bool,
+    /// The request doesn't grow older while the node waits for its body.
+    input: Arc<Input>,
+    request_timeout: Duration,
 }
 
 impl Upload {
-    pub(super) fn new(headers: &HeaderMap, body: Incoming) -> Self {
+    pub(super) fn new(
+        headers: &HeaderMap,
+        body: Incoming,
+        input: Arc<Input>,
+        request_timeout: Duration,
+    ) -> Self {
         let is_sending = !headers.contains_key(EXPECT);
-        Self(Arc::new(Mutex::new(State { body, is_sending })))
+        Self(Arc::new(Mutex::new(State { body, is_sending, input, request_timeout })))
     }
 
     /// Drains the rest of the body, for at most `DRAIN_TIMEOUT`.
@@ -56,7 +67,18 @@ impl Body for Upload {
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
         let mut state = self.0.lock();
         state.is_sending = true;
-        Pin::new(&mut state.body).poll_frame(context)
+        let poll = Pin::new(&mut state.body).poll_frame(context);
+        let now = state.input.now();
+        let mut age = state.input.age();
+        match (poll.is_ready(), age.reading()) {
+            (false, Reading::Paused) => {
+                age.on_contact(now, state.request_timeout, || usize::MAX);
+                age.set_reading(Reading::MidRequest);
+            }
+            (true, Reading::MidRequest) => age.on_read(now, 0),
+            _ => {}
+        }
+        poll
     }
 
     fn is_end_stream(&self) -> bool {

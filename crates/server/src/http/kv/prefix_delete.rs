@@ -83,7 +83,7 @@ impl PrefixDelete {
         api.check_not_replaced(&bucket)?;
         api.client.audit_prefix_delete(&bucket, &prefix);
         let scan = KeyScan::new(bucket, prefix, None);
-        let deletion = BulkDelete::start(&api.db(options));
+        let deletion = api.start_bulk_delete(options);
         Ok(Self {
             api,
             options,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use stator_db::input::Reading;
 use stator_wire::frame::FrameReader;
 use stator_wire::transport::Opener;
 use tokio::io::AsyncReadExt;
@@ -13,7 +14,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::super::api_state::SharedApi;
-use crate::freeze::{Arrival, TrackedSocket};
+use crate::backend::DEFAULT_TIMEOUT;
+use crate::input::{Arrival, Queue, TrackedSocket};
 use crate::memory::{Memory, Reservation, StallTracker};
 
 /// The read size for quiet connections, kept small to save memory.
@@ -83,12 +85,16 @@ impl Reader {
 
     /// Reads the next frame. Returns `None` on EOF, idle timeout or shutdown.
     pub(super) async fn next(&mut self) -> io::Result<Option<IncomingFrame>> {
+        // The connection may have waited for a free slot since the last call.
+        self.stream.on_contact(DEFAULT_TIMEOUT);
         loop {
             let frame = self.frames.next_frame().map_err(invalid_frame)?;
             if let Some(frame) = frame {
                 self.stall_tracker.set_holding(false);
-                let arrival = self.stream.input().arrival();
-                self.stream.input().renew();
+                let input = self.stream.input();
+                let queue = Queue::Concurrent(Arc::clone(input));
+                let arrival = Arrival::new(input.for_request(), Some(queue));
+                input.age().renew();
                 return Ok(Some(IncomingFrame {
                     frame,
                     arrival,
@@ -117,6 +123,7 @@ impl Reader {
             self.reservation =
                 Some(reservation.map_err(|_| io::Error::from(io::ErrorKind::OutOfMemory))?);
             self.stall_tracker.set_holding(true);
+            self.stream.on_contact(DEFAULT_TIMEOUT);
         }
         Ok(())
     }
@@ -126,7 +133,8 @@ impl Reader {
         self.raw.reserve(self.read_size);
         let capacity = self.raw.capacity() - self.raw.len();
         let is_mid_frame = self.raw.len() + self.frames.pending() > 0;
-        self.stream.input().set_waiting(is_mid_frame);
+        let reading = if is_mid_frame { Reading::MidRequest } else { Reading::BetweenRequests };
+        self.stream.input().age().set_reading(reading);
         let read_timeout = if is_mid_frame { self.frame_timeout } else { self.idle_timeout };
         let read = tokio::select! {
             biased;

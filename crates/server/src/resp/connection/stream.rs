@@ -11,7 +11,8 @@ use bytes::{Buf, BytesMut};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest, Ready};
+use stator_db::input::Reading;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::task::coop::has_budget_remaining;
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
@@ -72,6 +73,10 @@ pub(super) struct Stream {
     busy_since: Instant,
     /// Bytes transferred since [`Self::take_traffic`] last reset the count.
     traffic: usize,
+    request_timeout: Duration,
+    /// Whether the commands of a transaction are being executed. Their replies are parts of one, which the client is
+    /// still waiting for.
+    pub(super) is_mid_transaction: bool,
 }
 
 /// The read timeout, which is much shorter during shutdown. The timer and the shutdown signal stay registered
@@ -137,6 +142,7 @@ impl Stream {
     pub(super) fn new(
         stream: Socket,
         limits: ConnectionLimits,
+        request_timeout: Duration,
         closing: watch::Receiver<()>,
         stall_tracker: Arc<StallTracker>,
     ) -> Self {
@@ -154,6 +160,8 @@ impl Stream {
             last_activity: now,
             busy_since: now,
             traffic: 0,
+            request_timeout,
+            is_mid_transaction: false,
         }
     }
 
@@ -177,8 +185,7 @@ impl Stream {
 
     /// Whether the client has closed its side, even if unread commands precede the EOF.
     pub(super) fn is_closed_by_client(&self) -> bool {
-        let ready = self.stream.tcp().ready(Interest::READABLE).now_or_never();
-        ready.is_some_and(|ready| ready.map_or(true, Ready::is_read_closed))
+        self.stream.tracked().is_closed_by_client()
     }
 
     /// Whether input or EOF may be waiting. If not, the task is woken when it arrives.
@@ -228,6 +235,14 @@ impl Stream {
             ReadMode::MidCommand => (self.limits.head_timeout, Instant::now()),
             ReadMode::Subscriber => (Duration::MAX, self.last_activity),
         };
+        let reading = if mode == ReadMode::MidCommand {
+            // The node may have kept the client waiting, for example for memory.
+            self.on_contact();
+            Reading::MidRequest
+        } else {
+            Reading::BetweenRequests
+        };
+        self.stream.input().age().set_reading(reading);
         let last_activity = self.last_activity;
         let read = {
             let Self { stream, closing, timeouts, stall_tracker, .. } = self;
@@ -247,9 +262,24 @@ impl Stream {
             });
             read.await?
         };
+        // With TLS, the bytes may be from an earlier read of the socket.
+        self.stop_waiting();
         self.mark_busy();
         self.record_traffic(read, self.busy_since);
         Ok(read)
+    }
+
+    /// Records that the node no longer waits for the client.
+    pub(super) fn stop_waiting(&self) {
+        let input = self.stream.input();
+        let now = input.now();
+        input.age().pause(now);
+    }
+
+    fn on_contact(&self) {
+        if !self.is_mid_transaction {
+            self.stream.tracked().on_contact(self.request_timeout);
+        }
     }
 
     fn mark_busy(&mut self) {
@@ -270,6 +300,7 @@ impl Stream {
                 Ok(written) => {
                     consume(buffer, written);
                     self.record_traffic(written, Instant::now());
+                    self.on_contact();
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 Err(error) => return Err(error),
@@ -317,6 +348,9 @@ impl Stream {
         self.mark_busy();
         if bytes > 0 {
             self.record_traffic(bytes, self.busy_since);
+        }
+        if event == IoEvent::Sent {
+            self.on_contact();
         }
         Ok(event)
     }

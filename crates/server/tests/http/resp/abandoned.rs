@@ -1,14 +1,16 @@
 //! Commands whose clients may have given up.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use stator_core::protocol::request::Operation;
+use stator_core::protocol::request::{Operation, RequestError};
 use stator_server::{ConnectionLimits, RespConfig};
 use tokio::io::AsyncWriteExt;
 
 use super::client::Api;
 use super::in_memory::memory_node;
-use crate::abandoned::FREEZE;
+use crate::abandoned::{FREEZE, slow_node};
+use crate::fake::{Fake, default_response};
 
 #[tokio::test]
 async fn freeze_refuses_only_queued_writes() {
@@ -46,6 +48,92 @@ async fn streaming_client_recovers_from_freeze() {
         assert!(reply.starts_with(expected), "{reply}");
         conn.send(b" v\r\nSET k").await;
     }
+}
+
+async fn open_slow() -> (Api, Arc<Fake>) {
+    let config = RespConfig::default();
+    let node = slow_node(&config.freezes);
+    (Api::with_config(node.clone(), config, ConnectionLimits::default()).await, node)
+}
+
+#[tokio::test]
+async fn writes_behind_a_timeout_are_refused() {
+    for first in ["GET slow", "SET slow v"] {
+        let (api, node) = open_slow().await;
+        let mut conn = api.connect().await;
+        // More than fits in one read.
+        let sets = "SET k old\r\n".repeat(2000);
+        let rest = "MSET a 1 b 2\r\nPUBLISH c m\r\nMULTI\r\nSET k old\r\nEXEC\r\nGET k\r\n";
+        conn.send(format!("{first}\r\n{sets}{rest}").as_bytes()).await;
+        conn.reply().await.expect("it times out");
+        for expected in
+            ["-REFUSED "; 2002].into_iter().chain(["+OK", "+QUEUED", "-REFUSED ", "nil"])
+        {
+            let reply = conn.reply().await.expect("the API answers");
+            assert!(reply.contains(expected), "{reply}");
+        }
+        assert_eq!(node.gate.wait_for_started(2).await[1..], ["get k"]);
+        assert_eq!(conn.call("SET k new").await, "+OK");
+    }
+}
+
+#[tokio::test]
+async fn command_with_many_keys_stops_at_a_timeout() {
+    let (api, node) = open_slow().await;
+    let pairs: Vec<_> = (0..500).map(|number| format!("z{number} v")).collect();
+    let reply = api.connect().await.call(&format!("MSET slow v {}", pairs.join(" "))).await;
+    assert!(reply.starts_with("-INDETERMINATE "), "{reply}");
+    assert_eq!(node.gate.wait_for_started(1).await.last().map(String::as_str), Some("put slow"));
+}
+
+#[tokio::test]
+async fn writes_after_a_long_silence_are_checked_first() {
+    for (commands, replies) in
+        [("GET long\r\nSET k v\r\n", 2), ("MULTI\r\nGET long\r\nSET k v\r\nEXEC\r\n", 4)]
+    {
+        let (api, node) = open_slow().await;
+        let mut conn = api.connect().await;
+        conn.send(commands.as_bytes()).await;
+        for _ in 0..replies {
+            assert!(conn.reply().await.is_some_and(|reply| !reply.contains("REFUSED")));
+        }
+        assert_eq!(conn.call("SET new v").await, "+OK");
+        assert_eq!(node.gate.wait_for_started(4).await, ["get long", "get k", "put k", "put new"]);
+    }
+}
+
+#[tokio::test]
+async fn pipelined_write_that_misses_its_turn_is_checked_and_sent_again() {
+    let mut has_waited = false;
+    let node = Fake::with_handler(move |operation| {
+        let is_first = !std::mem::replace(&mut has_waited, true);
+        if is_first { Err(RequestError::Expired) } else { Ok(default_response(operation)) }
+    });
+    let api = Api::open(node.clone()).await;
+    let mut conn = api.connect().await;
+    conn.send(b"SET k 1\r\nSET k 2\r\n").await;
+    for _ in 0..2 {
+        assert_eq!(conn.reply().await.as_deref(), Some("+OK"));
+    }
+    assert_eq!(node.gate.wait_for_started(4).await, ["put k", "get k", "put k", "put k"]);
+}
+
+#[tokio::test]
+async fn input_that_comes_with_its_close_after_an_outage_is_refused() {
+    let config = RespConfig::default();
+    let api = Api::with_config(memory_node(), config.clone(), ConnectionLimits::default()).await;
+    let mut gone = api.connect().await;
+    let mut idle = api.connect().await;
+    for conn in [&mut gone, &mut idle] {
+        assert_eq!(conn.call("PING").await, "+PONG");
+    }
+    config.freezes.advance(FREEZE);
+    config.freezes.record_outage();
+    assert_eq!(idle.call("SET k new").await, "+OK");
+    gone.send(b"SET k old\r\n").await;
+    gone.stream.shutdown().await.expect("it is open");
+    assert!(gone.read_to_end().await[0].starts_with("-REFUSED "));
+    assert_eq!(idle.call("GET k").await, "new");
 }
 
 fn with_timeout(request_timeout: Duration) -> RespConfig {

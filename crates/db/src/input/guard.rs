@@ -1,0 +1,446 @@
+//! Decides for each operation of a request whether it may start, and executes late writes.
+
+use std::ops::DerefMut;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use stator_core::feature::Feature;
+use stator_core::object::{ConflictRule, ObjectKey, ObjectState};
+use stator_core::protocol::request::{
+    ClientResult, GetResponse, NewValue, Operation, Precedence, PutRequest, RequestError, Response,
+    StrongOutcome,
+};
+use stator_core::quorum::{Level, QuorumSettings};
+use stator_core::ring::view::View;
+use stator_core::strong::{Condition, Refusal, Work};
+use stator_core::time::{Instant, MAX_CLOCK_SKEW, Now, Stamp, WallTime};
+use stator_core::token::Token;
+use stator_core::types::Change;
+
+use super::InputAge;
+use super::conflict::{Cutoffs, Effect, Verdict};
+use crate::bulk_delete::stamp_cutoff;
+
+/// A write that ends within this time of the last reply needs no record, since [`Cutoffs`] allow for it.
+const UNRECORDED_TIME: Duration = Duration::from_millis(100);
+/// A write that starts within this time of the last reply ends before its client gives up, which allows a second
+/// more than the timeout.
+const PROMPT_TIME: Duration = Duration::from_millis(500);
+
+/// The connection on which a request has arrived, and the node behind it.
+pub trait Connection: Sync {
+    fn age(&self) -> impl DerefMut<Target = InputAge>;
+
+    /// The time on the clock of [`Self::age`].
+    fn instant(&self) -> Instant;
+
+    fn wall_time(&self) -> WallTime;
+
+    fn view(&self) -> Arc<View>;
+
+    /// Reports a timeout to the requests that wait behind this one, if they have an age of their own.
+    fn on_timeout(&self) {}
+
+    fn send(
+        &self,
+        step: Step,
+        operation: Operation,
+        timeout: Duration,
+    ) -> impl Future<Output = ClientResult> + Send;
+}
+
+/// Why the guard sends an operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// It is the client's own.
+    Request,
+    /// It reads the row of a late write. The client needs no permission for that.
+    Check,
+    /// It is the client's late write, which should follow its check closely.
+    LateWrite,
+    /// It makes the value durable that a late write yields to. The client needs no permission for that.
+    Confirmation,
+}
+
+/// Guards the operations of one request.
+#[derive(Debug)]
+pub struct InputGuard {
+    /// The silence after which the client may give up.
+    request_timeout: Duration,
+    /// Whether the request waits for its turn under overload, however long that takes.
+    is_patient: bool,
+    is_bulk_delete: AtomicBool,
+    /// Whether the request finds out by itself which keys are newer.
+    spares_newer_keys: AtomicBool,
+    /// The object whose read has timed out, if nothing had before the read began.
+    unread_object: Mutex<Option<Token>>,
+}
+
+/// The facts about an operation that are needed after it has ended.
+#[derive(Clone, Copy)]
+struct Started {
+    at: Instant,
+    timeout: Duration,
+    row: Option<Token>,
+    is_write: bool,
+    /// The highest stamp that the write may get.
+    max_stamp: Option<Stamp>,
+}
+
+impl Started {
+    #[inline]
+    fn new(at: Instant, operation: &Operation, timeout: Duration) -> Self {
+        let row = operation.key().map(ObjectKey::token);
+        Self { at, timeout, row, is_write: operation.is_write(), max_stamp: None }
+    }
+}
+
+impl InputGuard {
+    pub const fn new(request_timeout: Duration) -> Self {
+        Self {
+            request_timeout,
+            is_patient: false,
+            is_bulk_delete: AtomicBool::new(false),
+            spares_newer_keys: AtomicBool::new(false),
+            unread_object: Mutex::new(None),
+        }
+    }
+
+    /// Creates the guard of a command in a pipeline or a transaction.
+    pub const fn patient(request_timeout: Duration) -> Self {
+        let mut guard = Self::new(request_timeout);
+        guard.is_patient = true;
+        guard
+    }
+
+    /// Announces a [`BulkDelete`](crate::BulkDelete). That spares the keys that are written after its start, which
+    /// is enough unless it starts late.
+    pub fn start_bulk_delete(&self, connection: &impl Connection) {
+        let now = connection.instant();
+        let is_late = connection.age().waited(now) > self.request_timeout;
+        self.is_bulk_delete.store(true, Ordering::Relaxed);
+        self.spares_newer_keys.store(!is_late, Ordering::Relaxed);
+    }
+
+    /// Executes an operation, unless it could undo what its client has written after giving up.
+    pub async fn execute(
+        &self,
+        connection: &impl Connection,
+        mut operation: Operation,
+        timeout: Duration,
+    ) -> ClientResult {
+        let mut started = Started::new(connection.instant(), &operation, timeout);
+        let mut retry = None;
+        if started.is_write {
+            let waited = self.admit(connection, &operation, started)?;
+            if waited > PROMPT_TIME && !self.spares_newer_keys.load(Ordering::Relaxed) {
+                if waited > self.request_timeout.max(timeout) {
+                    return Box::pin(self.write_late(connection, operation, timeout)).await;
+                }
+                started.max_stamp = self.limit_stamp(connection, &mut operation, Stamp::default());
+            }
+            retry = self.is_patient.then(|| operation.clone());
+        }
+        match (connection.send(Step::Request, operation, timeout).await, retry) {
+            // Its turn didn't come within the timeout, so it is late now.
+            (Err(RequestError::Expired), Some(operation)) => {
+                Box::pin(self.retry(connection, operation, timeout)).await
+            }
+            (result, _) => self.finish(connection, started, result),
+        }
+    }
+
+    /// Refuses a write behind a timeout or a freeze. Otherwise, returns how long its client has waited.
+    #[inline]
+    fn admit(
+        &self,
+        connection: &impl Connection,
+        operation: &Operation,
+        started: Started,
+    ) -> Result<Duration, RequestError> {
+        let age = connection.age();
+        match age.check(started.timeout) {
+            Err(_) if self.is_blind_update(operation) => age.check_freezes(started.timeout)?,
+            result => result?,
+        }
+        Ok(age.waited(started.at))
+    }
+
+    /// Whether the write is a typed update that goes on without its read (rule 24). Its request hasn't failed.
+    fn is_blind_update(&self, operation: &Operation) -> bool {
+        matches!(operation, Operation::Put(put)
+            if matches!(put.value, NewValue::Typed(_) | NewValue::Replacement)
+                && *self.unread_object.lock() == Some(put.key.token().member_range().0))
+    }
+
+    /// Records an operation's timeout, or the stamp of its write.
+    #[inline]
+    fn finish(
+        &self,
+        connection: &impl Connection,
+        started: Started,
+        result: ClientResult,
+    ) -> ClientResult {
+        match &result {
+            Ok(response) if started.is_write => self.record_write(connection, started, response),
+            Err(error) if error.is_timeout() || *error == RequestError::Expired => {
+                self.record_timeout(connection, started);
+            }
+            _ => {}
+        }
+        result
+    }
+
+    #[cold]
+    fn record_timeout(&self, connection: &impl Connection, started: Started) {
+        let now = connection.instant();
+        // A broken link to a replica gives the same errors, but at once.
+        if now.since(started.at) < started.timeout * 3 / 4 {
+            return;
+        }
+        let first_timeout_at = connection.age().on_timeout(now);
+        connection.on_timeout();
+        if !started.is_write && started.at < first_timeout_at {
+            *self.unread_object.lock() = started.row.map(|row| row.member_range().0);
+        }
+    }
+
+    fn record_write(&self, connection: &impl Connection, started: Started, response: &Response) {
+        let now = connection.instant();
+        let has_waited = connection.age().waited(now) > UNRECORDED_TIME;
+        let Some(row) = started.row.filter(|_| has_waited) else { return };
+        let newest_possible = cutoff(connection, now);
+        if self.is_bulk_delete.load(Ordering::Relaxed) {
+            return connection.age().own_writes.record_all(newest_possible);
+        }
+        let stamp = written_stamp(response).filter(|stamp| *stamp > Stamp::default());
+        let stamp = stamp.or(started.max_stamp).unwrap_or(newest_possible);
+        connection.age().own_writes.record(row, stamp);
+    }
+
+    /// Keeps a put's stamp below those of the writes that its client makes after giving up, but above `seen`. The put
+    /// then loses to those writes, even if it is delayed or they are beyond a split.
+    fn limit_stamp(
+        &self,
+        connection: &impl Connection,
+        operation: &mut Operation,
+        seen: Stamp,
+    ) -> Option<Stamp> {
+        let Operation::Put(put) = operation else { return None };
+        let is_plain = matches!(put.value, NewValue::Value(_) | NewValue::Tombstone);
+        if !is_plain || put.key.bucket().is_strong() || put.precedence == Precedence::AboveSeen {
+            return None;
+        }
+        if connection.view().bucket(put.key.bucket()).fixed.conflicts == ConflictRule::Siblings {
+            return None;
+        }
+        let since = connection.age().wait().since;
+        // A cutoff adds the skew again.
+        let timeout = self.request_timeout.saturating_sub(MAX_CLOCK_SKEW);
+        let timeout_end = cutoff(connection, since.after(timeout));
+        let Cutoffs { known, arrived, .. } = cutoffs(connection, &put.key);
+        let max_stamp = timeout_end.max(known).max(arrived).max(seen).next();
+        put.precedence = Precedence::AtMost(max_stamp);
+        Some(max_stamp)
+    }
+
+    /// Like [`Self::write_late`], but doesn't rely on the reads of a typed update, which are too old.
+    async fn retry(
+        &self,
+        connection: &impl Connection,
+        operation: Operation,
+        timeout: Duration,
+    ) -> ClientResult {
+        let Operation::Put(put) = &operation else {
+            return self.write_late(connection, operation, timeout).await;
+        };
+        let read = self.read(connection, &put.key, put.quorum, timeout).await?;
+        self.write_checked(connection, operation, &read, timeout).await
+    }
+
+    async fn write_late(
+        &self,
+        connection: &impl Connection,
+        operation: Operation,
+        timeout: Duration,
+    ) -> ClientResult {
+        let started = Started::new(connection.instant(), &operation, timeout);
+        self.admit(connection, &operation, started)?;
+        let (key, quorum) = match &operation {
+            Operation::Put(put) => (&put.key, put.quorum),
+            Operation::Delete { key, quorum } => (key, *quorum),
+            Operation::Strong(request) => (&request.key, QuorumSettings::default()),
+            _ => unreachable!("no other operation writes"),
+        };
+        let read = match &operation {
+            // A typed update has just read its rows, unless it is blind.
+            Operation::Put(put)
+                if let NewValue::Typed(change) = &put.value
+                    && let Some(seen) =
+                        change.seen.as_ref().filter(|seen| seen.generation.is_some()) =>
+            {
+                GetResponse { state: seen.state.clone(), ..GetResponse::unwritten() }
+            }
+            _ => self.read(connection, key, quorum, timeout).await?,
+        };
+        let elapsed = connection.instant().since(started.at);
+        let timeout = if self.is_patient { timeout } else { timeout.saturating_sub(elapsed) };
+        self.write_checked(connection, operation, &read, timeout).await
+    }
+
+    /// Reads the row of a late write. If that fails, the write is refused.
+    async fn read(
+        &self,
+        connection: &impl Connection,
+        key: &ObjectKey,
+        mut quorum: QuorumSettings,
+        timeout: Duration,
+    ) -> Result<GetResponse, RequestError> {
+        loop {
+            let get = Operation::Get { key: key.clone(), quorum, with_context: true };
+            let started = Started::new(connection.instant(), &get, timeout);
+            let result = connection.send(Step::Check, get, timeout).await;
+            match self.finish(connection, Started { row: None, ..started }, result) {
+                Ok(Response::Get(read)) => return Ok(*read),
+                Ok(_) => unreachable!("a get is answered with a state"),
+                // A write with `w=1` must work with one replica.
+                Err(RequestError::NotEnoughReplicas { .. })
+                    if quorum.r != Some(Level::One) && !key.bucket().is_strong() =>
+                {
+                    quorum.r = Some(Level::One);
+                }
+                // Any write replaces a damaged value.
+                Err(RequestError::Damaged(_)) => return Ok(GetResponse::unwritten()),
+                Err(error) if error.is_timeout() => return Err(RequestError::Expired),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Executes a late write whose row is `read`.
+    async fn write_checked(
+        &self,
+        connection: &impl Connection,
+        mut operation: Operation,
+        read: &GetResponse,
+        timeout: Duration,
+    ) -> ClientResult {
+        let mut started = Started::new(connection.instant(), &operation, timeout);
+        self.admit(connection, &operation, started)?;
+        let key = operation.key().expect("a write has a key");
+        let view = connection.view();
+        let effect = Effect::of(&operation, view.bucket(key.bucket()).fixed.conflicts);
+        match effect.judge(&read.state, cutoffs(connection, key)) {
+            Verdict::Write => {}
+            Verdict::WriteBeside => {
+                // With a record of this write, the next one would overlook those of the others.
+                started.row = None;
+            }
+            Verdict::Yield if view.all_support(Feature::Regions) => {
+                let confirmation = confirmation(&operation, read);
+                let result = connection.send(Step::Confirmation, confirmation, timeout).await;
+                return self.finish(connection, Started { row: None, ..started }, result);
+            }
+            Verdict::Yield | Verdict::Refuse => return Err(RequestError::Expired),
+        }
+        let is_pinned = effect != Effect::Harmless && pin(&mut operation, read);
+        started.max_stamp = self.limit_stamp(connection, &mut operation, read.state.newest_stamp());
+        match connection.send(Step::LateWrite, operation, timeout).await {
+            Err(RequestError::Changed { .. }) if is_pinned => Err(RequestError::Expired),
+            Ok(Response::Strong(response))
+                if is_pinned
+                    && matches!(
+                        response.outcome,
+                        StrongOutcome::Refused(Refusal::Condition, _)
+                    ) =>
+            {
+                Err(RequestError::Expired)
+            }
+            result => self.finish(connection, started, result),
+        }
+    }
+}
+
+/// The highest stamp that a write before `instant` can have.
+fn cutoff(connection: &impl Connection, instant: Instant) -> Stamp {
+    let now = Now { instant: connection.instant(), wall: connection.wall_time() };
+    Stamp::at(stamp_cutoff(&connection.view(), now, instant))
+}
+
+fn cutoffs(connection: &impl Connection, key: &ObjectKey) -> Cutoffs {
+    let wait = connection.age().wait();
+    let own = connection.age().own_writes.newest(key.token());
+    Cutoffs {
+        known: cutoff(connection, wait.since.after(UNRECORDED_TIME)).max(own),
+        arrived: cutoff(connection, wait.read_at.after(UNRECORDED_TIME)),
+        now: cutoff(connection, connection.instant()),
+    }
+}
+
+/// Restricts a write to the state that was read, since others may write the row before it is minted. Returns whether
+/// the write now fails if they do.
+fn pin(operation: &mut Operation, read: &GetResponse) -> bool {
+    let is_strong = operation.bucket().is_strong();
+    match operation {
+        // A context can't record how many increments were seen.
+        Operation::Delete { key, quorum } if read.state.entries().is_empty() => {
+            *operation = Operation::Put(Box::new(PutRequest {
+                key: key.clone(),
+                context: read.context.clone(),
+                value: NewValue::Tombstone,
+                quorum: *quorum,
+                precedence: Precedence::Newest,
+            }));
+            is_strong
+        }
+        Operation::Put(put) if is_strong => {
+            put.context.clone_from(&read.context);
+            true
+        }
+        Operation::Strong(request) if let Work::Write(write) = &request.work => {
+            // The context replaces the condition, which therefore must hold for the state that was read.
+            let holds = match write.condition {
+                Condition::None => true,
+                Condition::Exists => read.state.has_values(),
+                _ => false,
+            };
+            request.context = read.context.clone().filter(|_| holds);
+            holds
+        }
+        _ => false,
+    }
+}
+
+/// The put that waits until the write's quorums have the newer value.
+fn confirmation(write: &Operation, read: &GetResponse) -> Operation {
+    let (key, quorum) = match write {
+        Operation::Put(put) => (&put.key, put.quorum),
+        Operation::Delete { key, quorum } => (key, *quorum),
+        _ => unreachable!("only plain puts and deletes yield"),
+    };
+    Operation::Put(Box::new(PutRequest {
+        key: key.clone(),
+        context: None,
+        value: NewValue::Typed(Box::new(Change::confirmation(read.seen()))),
+        quorum,
+        precedence: Precedence::Newest,
+    }))
+}
+
+/// The stamp that a write has got, if its response shows it.
+fn written_stamp(response: &Response) -> Option<Stamp> {
+    match response {
+        Response::Put(put) => match &put.row {
+            Some(row) => Some(ObjectState::decode(row).ok()?.newest_stamp()),
+            None => Some(put.context.parse_unverified()?.stamp),
+        },
+        Response::Strong(response) => match &response.outcome {
+            StrongOutcome::State(state) => Some(Stamp::at(state.written_at)),
+            // Nothing was written, so the key's last write must not count as the connection's own.
+            _ => Some(Stamp::default().next()),
+        },
+        _ => None,
+    }
+}

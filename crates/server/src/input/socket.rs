@@ -1,0 +1,183 @@
+//! A socket that tracks the age of its input.
+//!
+//! After a cut of the network, a client's kernel still delivers the requests that the client has long given up. They
+//! look new, but the client's close follows them. So the first input after an outage is held back for a moment, to see
+//! whether it does.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use rustix::io::ioctl_fionread;
+use stator_core::time::Instant;
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
+use tokio::net::TcpStream;
+use tokio::time::{Sleep, sleep};
+
+use super::Input;
+use crate::freeze::Watcher;
+
+/// How long the first input after an outage is held back. It allows for a few round trips.
+const HOLD_TIME: Duration = Duration::from_millis(250);
+/// A connection that has delivered input this recently was not cut off.
+const ACTIVE_TIME: Duration = Duration::from_millis(1500);
+/// The longest pause between two retransmissions of TCP.
+const MAX_RETRANSMISSION_DELAY: Duration = Duration::from_mins(2);
+/// Behind this many bytes, a close may not fit into the socket's window.
+const FULL_WINDOW_BYTES: usize = 32 * 1024;
+
+/// A client's socket, or its read half, below any encryption.
+#[derive(Debug)]
+pub(crate) struct TrackedSocket<S = TcpStream> {
+    stream: S,
+    input: Arc<Input>,
+    watcher: Watcher,
+    read_at: Instant,
+    /// The number of outages that can no longer have delayed any input.
+    outages: u64,
+    hold: Option<Pin<Box<Sleep>>>,
+}
+
+impl<S: AsRef<TcpStream>> TrackedSocket<S> {
+    pub(crate) fn new(stream: S, input: Input) -> Self {
+        Self {
+            stream,
+            watcher: Watcher::new(&input.freezes),
+            read_at: input.now(),
+            outages: input.freezes.outage_count(),
+            hold: None,
+            input: Arc::new(input),
+        }
+    }
+
+    pub(crate) fn tcp(&self) -> &TcpStream {
+        self.stream.as_ref()
+    }
+
+    pub(crate) const fn input(&self) -> &Arc<Input> {
+        &self.input
+    }
+
+    pub(crate) async fn peek(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        poll_fn(|context| {
+            self.watcher.register(context);
+            self.check_queue();
+            self.tcp().poll_peek(context, &mut ReadBuf::new(buffer))
+        })
+        .await
+    }
+
+    pub(crate) fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.check_queue();
+        self.tcp().try_write(bytes)
+    }
+
+    /// Records that the client has got a reply, or that it is its turn to send. It gives up after `timeout`.
+    pub(crate) fn on_contact(&self, timeout: Duration) {
+        let now = self.input.now();
+        self.input.age().on_contact(now, timeout, || self.unread_bytes());
+    }
+
+    /// Whether the client has closed its side, even if unread input precedes the close.
+    pub(crate) fn is_closed_by_client(&self) -> bool {
+        let ready = self.tcp().ready(Interest::READABLE).now_or_never();
+        ready.is_some_and(|ready| ready.map_or(true, Ready::is_read_closed))
+    }
+
+    /// Holds back the first input after an outage, and marks it as old if its client has left.
+    #[cold]
+    fn poll_outage(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.hold.is_none() {
+            self.check_queue();
+            ready!(self.tcp().poll_peek(context, &mut ReadBuf::new(&mut [0])))?;
+            let now = self.input.now();
+            let may_be_delayed = now.since(self.read_at) > ACTIVE_TIME
+                && now.since(self.input.freezes.last_outage_at()) < MAX_RETRANSMISSION_DELAY;
+            if !may_be_delayed {
+                self.outages = self.input.freezes.outage_count();
+                return Poll::Ready(Ok(()));
+            }
+        }
+        let hold = self.hold.get_or_insert_with(|| Box::pin(sleep(HOLD_TIME)));
+        ready!(hold.poll_unpin(context));
+        self.hold = None;
+        self.outages = self.input.freezes.outage_count();
+        if self.is_closed_by_client() {
+            let now = self.input.now();
+            self.input.age().on_timeout(now);
+        } else if self.unread_bytes() >= FULL_WINDOW_BYTES {
+            self.input.age().on_delay(self.read_at);
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn check_queue(&self) {
+        self.input.age().check_queue(|| self.unread_bytes() == 0);
+    }
+
+    /// Asks the kernel directly, since the runtime may not have polled the socket since a freeze.
+    fn unread_bytes(&self) -> usize {
+        ioctl_fionread(self.tcp()).map_or(usize::MAX, |bytes| bytes as usize)
+    }
+}
+
+impl<S: AsRef<TcpStream> + AsyncRead + Unpin> AsyncRead for TrackedSocket<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.watcher.register(context);
+        let len_before = buffer.filled().len();
+        if self.outages != self.input.freezes.outage_count() {
+            ready!(self.poll_outage(context))?;
+        }
+        let result = Pin::new(&mut self.stream).poll_read(context, buffer);
+        let bytes = buffer.filled().len() - len_before;
+        if bytes > 0 {
+            self.read_at = self.input.now();
+        }
+        let mut age = self.input.age();
+        if bytes > 0 {
+            age.on_read(self.read_at, bytes);
+        }
+        age.check_queue(|| self.unread_bytes() == 0);
+        result
+    }
+}
+
+impl AsyncWrite for TrackedSocket {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.check_queue();
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.check_queue();
+        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
