@@ -3,6 +3,7 @@
 //! Each compares the outcomes of writes with the results of reads. It uses the ground truth in
 //! [`crate::history`], never the core's own version vectors.
 
+mod abandoned;
 mod acknowledged;
 mod availability;
 mod backups;
@@ -77,6 +78,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     report("strong", history.strong.check());
     report("types", history.typed.iter().flat_map(ValueHistory::check).collect());
     report("commands", history.commands.iter().filter_map(CommandHistory::check).collect());
+    report("abandoned", history.pipelined.iter().filter_map(abandoned::check).collect());
     violations
 }
 

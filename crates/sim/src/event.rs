@@ -91,6 +91,8 @@ pub enum Event {
     NextTypedCall(usize),
     /// A client sends its next Redis command.
     NextCommand(usize),
+    /// A client that pipelines looks for its replies.
+    PollPipeline(usize),
     /// A client of the bucket lifecycle workload makes its next call.
     NextLifecycleCall(usize),
     /// A client creates a session that will expire.
@@ -216,6 +218,7 @@ impl fmt::Display for DisplayEvent<'_> {
                 write!(f, "client {client} of dropped buckets continues")
             }
             Event::NextCommand(client) => write!(f, "client {client} of Redis continues"),
+            Event::PollPipeline(client) => write!(f, "client {client} of pipelines continues"),
             Event::WakeTask(wait) => write!(f, "the sleep {wait:x} ends"),
             Event::TaskTimeout(wait) => write!(f, "the wait for request {wait:x} ends"),
             Event::Consume(consumer) => write!(f, "consumer {consumer} continues"),

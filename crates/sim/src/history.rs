@@ -230,6 +230,8 @@ pub struct History {
     pub typed: Vec<ValueHistory>,
     /// The Redis commands on each key.
     pub commands: Vec<CommandHistory>,
+    /// The keys that pipelines wrote.
+    pub pipelined: Vec<PipelinedKey>,
     /// Invariant violations detected during the run.
     pub violations: Vec<String>,
     /// Differences between the buckets and the copies built by change feed consumers.
@@ -242,6 +244,29 @@ pub struct History {
     pub unconverged: Vec<String>,
     /// The time from healing to convergence, or `None` if the replicas never converged.
     pub converged_after: Option<Duration>,
+}
+
+/// A key that one pipeline wrote, and that only its client uses.
+#[derive(Clone, Debug, Default)]
+pub struct PipelinedKey {
+    pub name: String,
+    /// The pipeline's last value, if its client waited and all commands succeeded.
+    pub last_acknowledged: Option<String>,
+    /// The command that another node acknowledged after the client had given up.
+    pub later_write: Option<String>,
+    /// Whether clocks disagreed meanwhile, so that the order of writes is unknown.
+    pub had_wrong_clocks: bool,
+    /// The result of the final read, if there was one.
+    pub final_value: Option<String>,
+}
+
+impl PipelinedKey {
+    /// All values of pipelines begin with this.
+    pub const VALUE_PREFIX: &str = "piped-";
+
+    pub fn new(name: String) -> Self {
+        Self { name, ..Self::default() }
+    }
 }
 
 /// Collection statistics, summed over all replicas.

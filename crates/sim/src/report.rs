@@ -138,6 +138,8 @@ fn ring_changes(stats: &RunStats) -> BTreeMap<&'static str, u64> {
         ("counters_folded", stats.counters_folded),
         ("commands", stats.commands),
         ("commands_replied", stats.commands_replied),
+        ("pipelines_abandoned", stats.pipelines_abandoned),
+        ("pipelined_keys_checked", stats.pipelined_keys_checked),
         ("listings", stats.listings),
         ("buckets_dropped", stats.buckets_dropped),
         ("databases_converted", stats.databases_converted),

@@ -13,6 +13,7 @@ mod choices;
 mod clocks;
 mod cold_reads;
 mod commands;
+mod connections;
 mod consumers;
 mod destroy;
 #[cfg(test)]
@@ -56,6 +57,7 @@ pub use operators::RunStats;
 use backups::Backups;
 use clap::ValueEnum;
 use commands::CommandClients;
+use connections::PipelineClients;
 use consumers::Consumers;
 use lifecycle::LifecycleWorkload;
 use losses::Loss;
@@ -112,7 +114,7 @@ pub enum Life {
     Feed,
     /// Adds counters, sets and maps to `swarm` (odd seeds) or `elastic` (even seeds)
     Types,
-    /// Adds real Redis commands to `swarm` (odd seeds) or `elastic` (even seeds)
+    /// Adds real Redis commands, and pipelines that fail over, to `swarm` (odd seeds) or `elastic` (even seeds)
     Commands,
     /// Adds listings and buckets that are dropped or made strong to elastic, or to swarm for every fourth
     /// seed
@@ -267,6 +269,7 @@ pub struct World {
     strong: StrongClients,
     typed: TypedClients,
     commands: CommandClients,
+    pipelines: PipelineClients,
     tasks: Tasks,
     users: Option<Users>,
     sessions: Option<Sessions>,
@@ -322,6 +325,7 @@ pub fn run(config: RunConfig) -> RunOutput {
     world.run_until(world.now.after(FINAL_READ_TIMEOUT));
     world.record_unanswered_reads(final_reads);
     world.read_all_typed();
+    world.read_all_pipelined();
     world.check_lifecycle();
     world.check_choices();
     world.check_sessions();
@@ -469,6 +473,7 @@ impl World {
             },
             strong,
             typed,
+            pipelines: PipelineClients::new(commands.is_enabled(), rng.child("pipelines")),
             commands,
             tasks: Tasks::default(),
             sessions: (has_all && !loses_region).then(|| Sessions::new(rng.child("sessions"))),
@@ -533,6 +538,7 @@ impl World {
         self.start_strong();
         self.start_typed();
         self.start_commands();
+        self.start_pipelines();
         self.start_session();
         self.schedule_user_change();
         self.start_lifecycle();
@@ -593,6 +599,7 @@ impl World {
             Event::StrongTimeout(number) => self.on_strong_timeout(number),
             Event::NextTypedCall(client) => self.next_typed_call(client),
             Event::NextCommand(client) => self.next_command(client),
+            Event::PollPipeline(client) => self.poll_pipeline(client),
             Event::NextLifecycleCall(client) => self.next_lifecycle_call(client),
             Event::StartSession => self.start_session(),
             Event::WakeTask(wait_id) => self.resume_task(wait_id, None),

@@ -388,7 +388,13 @@ fn explore_json_has_line_per_world_then_totals() {
 fn all_life_exercises_every_workload() {
     Sweep { seeds: 1..2, minutes: 1, nodes: None, life: Life::All }.run(|report| {
         assert_eq!(report.violations, []);
-        for count in ["sessions_checked", "listings", "typed_calls", "commands_replied"] {
+        for count in [
+            "sessions_checked",
+            "listings",
+            "typed_calls",
+            "commands_replied",
+            "pipelines_abandoned",
+        ] {
             assert!(report.ring_changes[count] > 0, "{count}");
         }
     });

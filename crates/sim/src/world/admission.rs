@@ -1,6 +1,6 @@
 //! Passes the operations of simulated commands through each shard's admission queue, as a node does (rule 30).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use stator_core::admission::{
     AdmissionLimits, AdmissionQueue, Class, Completion, Cost, Origin, Permit, UserId, Verdict,
@@ -15,6 +15,8 @@ use crate::event::Process;
 pub(super) struct Admissions {
     queues: BTreeMap<(Process, u8), AdmissionQueue<ClientRequest>>,
     permits: BTreeMap<ClientRequestId, Permit>,
+    /// The operations of pipelines that are on their way to a queue.
+    pub(super) pipelined: BTreeSet<ClientRequestId>,
 }
 
 impl World {
@@ -25,12 +27,14 @@ impl World {
             .queues
             .entry((process, shard))
             .or_insert_with(|| AdmissionQueue::new(limits));
-        let origin = Origin { user: UserId::default(), class: Class::Continuation };
+        let is_pipelined = self.admissions.pipelined.remove(&request.id);
+        let class = if is_pipelined { Class::Pipelined } else { Class::Continuation };
+        let origin = Origin { user: UserId::default(), class };
         let (now, cost) =
             (self.nodes[process.node].now(self.now).instant, Cost::of(&request.operation));
         queue
             .push(now, origin, cost, request.deadline, request)
-            .expect("a continuation is never shed");
+            .expect("these classes are never shed");
     }
 
     /// Starts or refuses the operations whose turn has come.
@@ -44,7 +48,8 @@ impl World {
                 .poll(node.now(self.now).instant, node.shards[usize::from(shard)].request_count());
             queue.check_invariants();
             match verdict {
-                Some(Verdict::Start(request, permit)) => {
+                Some(Verdict::Start(mut request, permit)) => {
+                    request.deadline = permit.deadline();
                     self.admissions.permits.insert(request.id, permit);
                     self.step_admitted(process, shard, Input::Client(request), None);
                 }

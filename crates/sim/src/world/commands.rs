@@ -20,7 +20,7 @@ use crate::redis::{
 use crate::rng::{Chance, Rng};
 
 const STRONG_DB: u8 = database::FIRST_STRONG;
-const STRICT_DB: u8 = 1;
+pub(super) const STRICT_DB: u8 = 1;
 /// Clients switch to a new key after this many calls, because the checker's cost grows quickly with the
 /// number of indeterminate calls.
 const CALLS_PER_KEY: usize = 16;

@@ -15,6 +15,7 @@ mod full_disk;
 mod interruptions;
 mod large_store;
 mod last_copy;
+mod old_input;
 mod ranks;
 mod read_errors;
 mod region_clocks;

@@ -72,6 +72,10 @@ pub struct RunStats {
     pub commands: u64,
     /// Redis commands and transactions whose replies were checked.
     pub commands_replied: u64,
+    /// Pipelines whose clients gave up and went on at another node.
+    pub pipelines_abandoned: u64,
+    /// The keys of pipelines whose final values were checked.
+    pub pipelined_keys_checked: u64,
     /// Listings that were checked.
     pub listings: u64,
     /// Bucket drops that were acknowledged.

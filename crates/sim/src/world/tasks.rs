@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::{poll_fn, ready};
+use std::ops::DerefMut;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -18,6 +19,7 @@ use stator_core::protocol::effect::Input;
 use stator_core::protocol::request::{ClientRequest, ClientRequestId, ClientResult, Operation};
 use stator_core::ring::view::View;
 use stator_core::time::{Deadline, Instant, Now, WallTime};
+use stator_db::input::{self, InputAge, InputGuard, Step};
 use stator_db::{Db, Error, KeyLock, Node};
 
 use super::World;
@@ -27,7 +29,7 @@ use crate::node::StopState;
 /// The first request id of tasks, above those of strong key clients.
 pub(super) const FIRST_REQUEST_ID: u64 = 3 << 61;
 /// The timeout of each operation.
-const TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 /// How long past the timeout a client waits for a response.
 const RESPONSE_GRACE: Duration = Duration::from_millis(500);
 const MAX_VALUE_BYTES: usize = 8 << 20;
@@ -69,7 +71,13 @@ impl fmt::Debug for Tasks {
 
 /// A task's handle to its node.
 #[derive(Clone)]
-pub(super) struct SimulatedNode(Arc<Mutex<Mailbox>>);
+pub(super) struct SimulatedNode {
+    mailbox: Arc<Mutex<Mailbox>>,
+    /// The age of the task's input, which has all arrived when the task starts.
+    age: Arc<Mutex<InputAge>>,
+    /// Present for a command in a pipeline.
+    guard: Option<Arc<InputGuard>>,
+}
 
 struct Mailbox {
     now: Now,
@@ -82,6 +90,8 @@ struct Slot {
     /// The pending operation and its timeout, until the world takes them. An operation of `None` means a
     /// sleep.
     request: Option<(Option<Operation>, Duration)>,
+    /// Set for the operations of a pipeline, which go on for as long as their node lives.
+    step: Option<Step>,
     is_done: bool,
     reply: Option<ClientResult>,
     waker: Option<Waker>,
@@ -92,14 +102,32 @@ impl SimulatedNode {
         Db::new(self, TIMEOUT, MAX_VALUE_BYTES)
     }
 
-    fn mailbox(&self) -> MutexGuard<'_, Mailbox> {
-        self.0.lock()
+    pub(super) fn for_pipelined_command(&self) -> Self {
+        Self { guard: Some(Arc::new(InputGuard::patient(TIMEOUT))), ..self.clone() }
     }
 
-    async fn wait(&self, operation: Option<Operation>, duration: Duration) -> Option<ClientResult> {
+    fn mailbox(&self) -> MutexGuard<'_, Mailbox> {
+        self.mailbox.lock()
+    }
+
+    async fn execute(
+        &self,
+        step: Option<Step>,
+        operation: Operation,
+        timeout: Duration,
+    ) -> ClientResult {
+        self.wait(step, Some(operation), timeout).await.expect("a request has a reply")
+    }
+
+    async fn wait(
+        &self,
+        step: Option<Step>,
+        operation: Option<Operation>,
+        duration: Duration,
+    ) -> Option<ClientResult> {
         let slot = {
             let slots = &mut self.mailbox().slots;
-            slots.push(Slot { request: Some((operation, duration)), ..Slot::default() });
+            slots.push(Slot { request: Some((operation, duration)), step, ..Slot::default() });
             slots.len() - 1
         };
         poll_fn(|context| {
@@ -120,9 +148,10 @@ pub(super) async fn read_text(db: &Db<'_>, key: &ObjectKey) -> Result<String, Er
 
 impl Node for SimulatedNode {
     fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientResult> {
-        self.wait(Some(operation), timeout)
-            .map(|reply| reply.expect("a request has a reply"))
-            .boxed()
+        match &self.guard {
+            Some(guard) => guard.execute(self, operation, timeout).boxed(),
+            None => self.execute(None, operation, timeout).boxed(),
+        }
     }
 
     fn enable_types(&self, _timeout: Duration) -> BoxFuture<'_, AdminResult> {
@@ -135,7 +164,7 @@ impl Node for SimulatedNode {
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()> {
-        self.wait(None, duration).map(drop).boxed()
+        self.wait(None, None, duration).map(drop).boxed()
     }
 
     fn view(&self) -> Arc<View> {
@@ -148,6 +177,28 @@ impl Node for SimulatedNode {
 
     fn instant(&self) -> Instant {
         self.mailbox().now.instant
+    }
+}
+
+impl input::Connection for SimulatedNode {
+    fn age(&self) -> impl DerefMut<Target = InputAge> {
+        self.age.lock()
+    }
+
+    fn instant(&self) -> Instant {
+        Node::instant(self)
+    }
+
+    fn wall_time(&self) -> WallTime {
+        Node::wall_time(self)
+    }
+
+    fn view(&self) -> Arc<View> {
+        Node::view(self)
+    }
+
+    async fn send(&self, step: Step, operation: Operation, timeout: Duration) -> ClientResult {
+        self.execute(Some(step), operation, timeout).await
     }
 }
 
@@ -191,7 +242,11 @@ impl World {
     ) {
         let process = self.nodes[node].process();
         let (now, view) = self.time_and_view(process);
-        let node = SimulatedNode(Arc::new(Mutex::new(Mailbox { now, view, slots: Vec::new() })));
+        let node = SimulatedNode {
+            mailbox: Arc::new(Mutex::new(Mailbox { now, view, slots: Vec::new() })),
+            age: Arc::new(Mutex::new(InputAge::new(now.instant))),
+            guard: None,
+        };
         let on_timeout = on_done.clone();
         let future = call(node.clone())
             .map(|output| Box::new(|world: &mut Self| on_done(world, Some(output))) as Completion);
@@ -232,6 +287,9 @@ impl World {
                     operation,
                     deadline,
                 });
+                if matches!(slot.step, Some(Step::Request | Step::Check)) {
+                    self.admissions.pipelined.insert(ClientRequestId(wait_id));
+                }
                 self.schedule(Duration::from_micros(20), Event::step(task.process, shard, input));
                 duration += RESPONSE_GRACE;
                 self.schedule(duration, Event::TaskTimeout(wait_id));
@@ -259,6 +317,14 @@ impl World {
 
     /// Ends a task whose node has not answered.
     pub(super) fn time_out_task(&mut self, wait_id: u64) {
+        let is_waiting = self.tasks.waits.get(&wait_id).is_some_and(|(id, slot)| {
+            self.tasks.running.get(id).is_some_and(|task| {
+                self.is_current(task.process) && task.node.mailbox().slots[*slot].step.is_some()
+            })
+        });
+        if is_waiting {
+            return self.schedule(TIMEOUT, Event::TaskTimeout(wait_id));
+        }
         let task =
             self.tasks.waits.remove(&wait_id).and_then(|(id, _)| self.tasks.running.remove(&id));
         if let Some(task) = task {

@@ -1,0 +1,143 @@
+//! Pipelines and transactions whose clients may have gone on at another node (rule 2).
+
+use std::time::Duration;
+
+use stator_db::Expiry;
+use stator_redis::{Failure, Reply, database};
+
+use super::{Drill, key, run_drill};
+use crate::world::connections::Pipeline;
+
+/// Each command of a slow pipeline waits this long for its node.
+const SLOW: Duration = Duration::from_millis(700);
+const STRONG: u8 = database::FIRST_STRONG;
+
+fn pipeline(database: u8, lines: &[&str]) -> Pipeline {
+    let lines = lines.iter().map(|&line| line.to_owned()).collect();
+    Pipeline { database, lines, ..Pipeline::default() }
+}
+
+/// A transaction whose `lines` start five seconds after its arrival.
+fn late_transaction(database: u8, lines: &[&str]) -> Pipeline {
+    let lines = [&["GET other"; 7], lines].concat();
+    Pipeline { is_transaction: true, delay: SLOW, ..pipeline(database, &lines) }
+}
+
+fn text(result: Result<Reply, Failure>) -> String {
+    match result {
+        Ok(Reply::Bulk(value)) => String::from_utf8_lossy(&value).into_owned(),
+        Ok(Reply::Simple(text)) => text.to_owned(),
+        Ok(Reply::Integer(number)) => number.to_string(),
+        Ok(Reply::Null) => "nil".to_owned(),
+        Err(Failure::Refused(_)) => "refused".to_owned(),
+        Err(Failure::Indeterminate(_)) => "indeterminate".to_owned(),
+        other => panic!("{other:?}"),
+    }
+}
+
+impl Drill {
+    /// Sends a pipeline, and waits only for that one.
+    fn run_pipeline(&mut self, node: usize, pipeline: Pipeline) -> Vec<String> {
+        let count = pipeline.lines.len();
+        let progress = self.world.send_pipeline(node, pipeline);
+        self.wait_until(|_| progress.results.borrow().len() == count);
+        progress.results.take().into_iter().map(text).collect()
+    }
+
+    /// Runs `old` in a late transaction at node 0, and `later` at node 1 before that. Returns the replies to `old`.
+    fn overtake(&mut self, database: u8, old: &[&str], later: &[&str]) -> Vec<String> {
+        let progress = self.world.send_pipeline(0, late_transaction(database, old));
+        self.wait(3);
+        self.run_pipeline(1, pipeline(database, later));
+        self.world.finish_tasks();
+        let results = progress.results.take();
+        let skipped = results.len() - old.len();
+        results.into_iter().skip(skipped).map(text).collect()
+    }
+}
+
+#[test]
+fn writes_behind_a_timeout_are_refused() {
+    for first in ["SET a old", "GET a"] {
+        run_drill(3, 1, |drill| {
+            drill.split(&[0], 12);
+            let lines = [first, "SET b old", "MSET a old b old", "SET b old", "SET a old"];
+            let progress = drill.world.send_pipeline(0, pipeline(0, &lines));
+            drill.wait(3);
+            drill.run_pipeline(1, pipeline(0, &["MSET a new b new"]));
+            drill.wait(90);
+            let replies: Vec<_> = progress.results.take().into_iter().map(text).collect();
+            assert_eq!(replies[1..], ["refused"; 4]);
+            assert_eq!(drill.run_pipeline(0, pipeline(0, &["GET a", "GET b"])), ["new"; 2]);
+        });
+    }
+}
+
+#[test]
+fn late_puts_and_deletes_yield_to_newer_values() {
+    run_drill(3, 1, |drill| {
+        drill.run_pipeline(0, pipeline(0, &["MSET b first c first e first"]));
+        let old = ["SET a old", "DEL b", "SET c old", "SET a older", "SET d old", "DEL e"];
+        let replies = drill.overtake(0, &old, &["SET a new", "SET b new", "DEL c"]);
+        assert_eq!(replies, ["OK", "1", "OK", "OK", "OK", "1"]);
+        let reads = pipeline(0, &["GET a", "GET b", "GET c", "GET d", "GET e"]);
+        assert_eq!(drill.run_pipeline(2, reads), ["new", "new", "nil", "old", "nil"]);
+    });
+}
+
+#[test]
+fn late_write_that_cannot_precede_a_newer_one_is_refused() {
+    run_drill(3, 1, |drill| {
+        let old = ["HSET h f old", "DEL h", "GETDEL s", "SET n 0", "INCR n", "HSET h g old"];
+        let replies = drill.overtake(0, &old, &["HSET h f new", "SET s new", "INCR n"]);
+        assert_eq!(replies, ["refused", "refused", "refused", "refused", "2", "1"]);
+        let reads = pipeline(0, &["HGET h f", "GET s"]);
+        assert_eq!(drill.run_pipeline(2, reads), ["new"; 2]);
+
+        let old = ["SET a old", "DEL a", "HSET h f old", "INCR n", "DEL n", "SET b old"];
+        let replies = drill.overtake(STRONG, &old, &["SET a new", "HSET h f new", "INCR n"]);
+        assert_eq!(replies, ["refused", "refused", "refused", "2", "refused", "OK"]);
+    });
+}
+
+#[test]
+fn late_writes_do_not_yield_to_their_own_transaction() {
+    let lines = [
+        ["SET a 1", "SET a 2", "INCR a", "SET a 7", "GET a"],
+        ["DEL a", "HSET a f 1", "HSET a f 2", "DEL a", "EXISTS a"],
+        ["SET a 1", "EXPIRE a 100", "SET a 2", "GETDEL a", "EXISTS a"],
+    ];
+    let expected =
+        [["OK", "OK", "3", "OK", "7"], ["1", "1", "0", "1", "0"], ["OK", "1", "OK", "2", "0"]];
+    run_drill(5, 1, |drill| {
+        for database in [1, STRONG] {
+            for node in 0..5 {
+                let transaction = late_transaction(database, lines.as_flattened());
+                assert_eq!(drill.run_pipeline(node, transaction)[7..], *expected.as_flattened());
+            }
+        }
+    });
+}
+
+#[test]
+fn pipeline_with_replies_overwrites_at_any_age() {
+    run_drill(3, 1, |drill| {
+        let slow = Pipeline { is_transaction: false, ..late_transaction(0, &["SET a last"]) };
+        drill.world.send_pipeline(0, slow);
+        drill.wait(3);
+        drill.set(1, &key("redis.0", "a"), "other", Expiry::Never);
+        assert_eq!(drill.get(2, &key("redis.0", "a")).as_deref(), Ok("last"));
+    });
+}
+
+/// Each side has a sloppy quorum, so the late put can't see the newer one.
+#[test]
+fn late_put_loses_to_newer_value_beyond_a_split() {
+    run_drill(5, 1, |drill| {
+        drill.split(&[0, 4], 60);
+        drill.wait(30);
+        assert_eq!(drill.overtake(0, &["SET a old"], &["SET a new"]), ["OK"]);
+        drill.wait(120);
+        assert_eq!(drill.run_pipeline(0, pipeline(0, &["GET a"])), ["new"]);
+    });
+}
