@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 	"net/http"
+	"strings"
 	"time"
 )
 
@@ -69,10 +70,9 @@ func (b *Bucket[T]) GetEntry(ctx context.Context, key string) (Entry[T], error) 
 			return Entry[T]{}, err
 		}
 	default:
-		only := sibling{Value: result.body, ExpiresAt: result.header.Get("Stator-Expires")}
-		only.ContentType = result.header.Get("Content-Type")
-		only.Meta.Type = Kind(result.header.Get("Stator-Meta-Type"))
-		document.Siblings = []sibling{only}
+		document.Siblings = []sibling{{Value: result.body, ExpiresAt: result.header.Get("Stator-Expires")}}
+		document.Siblings[0].ContentType = result.header.Get("Content-Type")
+		document.Siblings[0].Meta.Type = Kind(result.header.Get("Stator-Meta-Type"))
 	}
 	return b.newEntry(key, document.Siblings, result.header.Get("Stator-Context"), result.header.Get("Etag")), nil
 }
@@ -85,11 +85,7 @@ func (b *Bucket[T]) Put(ctx context.Context, key string, value T, options ...Wri
 	if err != nil {
 		return 0, err
 	}
-	body, err := b.codec.encode(key, value)
-	if err != nil {
-		return 0, err
-	}
-	return b.put(ctx, key, body, collected)
+	return b.put(ctx, key, value, collected)
 }
 
 // Delete deletes the values that a read finds now.
@@ -110,7 +106,7 @@ func (b *Bucket[T]) Delete(ctx context.Context, key string, options ...WriteOpti
 // key take turns, so change must not update the same key. The value keeps its expiry unless [TTL] is given.
 //
 // If the stored JSON has a field or digits that T can't hold, Update fails with [ErrDecode] rather than drop them.
-// A counter stays a counter; other typed values, such as sets and maps, fail with [ErrRefused].
+// A map, set or sorted set fails with [ErrRefused].
 //
 // The options are [TTL], [Fence] and [AllowLoss].
 func (b *Bucket[T]) Update(
@@ -139,9 +135,11 @@ func (b *Bucket[T]) Update(
 			return zero, err
 		}
 		// A codec with this content type writes typed values itself.
-		isTyped := entry.kind != "" && b.codec.ContentType != typedMediaType
-		if isTyped && entry.kind != "counter" {
-			return zero, entry.typeError("use the operations of that type")
+		if entry.kind != "" && !strings.HasPrefix(strings.ToLower(b.codec.ContentType), typedMediaType) {
+			const advice = "use the operations of that type, or replace it with Put"
+			refusal := newError(ErrRefused, "an update would turn the %s %q into a plain value: %s", entry.kind, key, advice)
+			refusal.Code = "wrong-type"
+			return zero, refusal
 		}
 		value, err := entry.valueToUpdate(collected)
 		if err != nil {
@@ -150,18 +148,8 @@ func (b *Bucket[T]) Update(
 		if value, err = change(value, entry.Exists()); err != nil {
 			return zero, err
 		}
-		body, err := b.codec.encode(key, value)
-		if err != nil {
-			return zero, err
-		}
-		if isTyped && !fitsCounter(body) {
-			return zero, entry.typeError("return a number of at most 64 bits")
-		}
 		replacing := entry.replacedWith(collected)
-		if _, err = b.put(ctx, key, body, replacing); err == nil {
-			if isTyped {
-				b.resumeCounter(ctx, key, replacing.headers)
-			}
+		if _, err = b.put(ctx, key, value, replacing); err == nil {
 			turn.complete()
 			return value, nil
 		}
@@ -175,19 +163,6 @@ func (b *Bucket[T]) Update(
 		}
 		route.sleep(ctx, pause(attempt))
 	}
-}
-
-// resumeCounter makes a stored number a counter again. A typed put would instead erase the increments since the read.
-func (b *Bucket[T]) resumeCounter(ctx context.Context, key string, expiry headers) {
-	// An error is ignored: the update has succeeded, and the next increment has the same effect.
-	_, _ = b.send(ctx, key, query{"add": "0"}, request{method: http.MethodPost, headers: expiry})
-}
-
-func (e Entry[T]) typeError(advice string) *Error {
-	const format = "an update would turn the %s %q into a plain value: %s, or replace it with Put"
-	err := newError(ErrRefused, format, e.kind, e.Key, advice)
-	err.Code = "wrong-type"
-	return err
 }
 
 func (e Entry[T]) valueToUpdate(options writeOptions) (value T, err error) {
@@ -219,7 +194,11 @@ func (e Entry[T]) replacedWith(options writeOptions) writeOptions {
 	return options
 }
 
-func (b *Bucket[T]) put(ctx context.Context, key string, body []byte, options writeOptions) (uint64, error) {
+func (b *Bucket[T]) put(ctx context.Context, key string, value T, options writeOptions) (uint64, error) {
+	body, err := b.codec.encode(key, value)
+	if err != nil {
+		return 0, err
+	}
 	result, err := b.write(ctx, http.MethodPut, key, body, options)
 	if err != nil || !isStrong(b.name) {
 		return 0, err

@@ -14,11 +14,12 @@ import (
 func TestOnlyACodecForTypedValuesUpdatesASet(t *testing.T) {
 	sets := NewBucket[[]string](connect(t, startMock(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", typedMediaType)
+		w.Header().Set("Stator-Meta-Type", "set")
 		io.WriteString(w, `["a"]`)
 	})), "b")
 	keep := func(members []string, _ bool) ([]string, error) { return members, nil }
 	codec := JSON[[]string]()
-	codec.ContentType = typedMediaType
+	codec.ContentType = typedMediaType + "; charset=utf-8"
 
 	_, err := sets.Update(background, "k", keep)
 	requireIs(t, err, ErrRefused)

@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"math"
 	"reflect"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -24,13 +23,6 @@ const (
 )
 
 var reservedNames = []string{"$min", "$max", "$distinct", "$sketch", "$scores"}
-
-var numberPattern = regexp.MustCompile(`^-?\d+(\.\d+)?([eE][+-]?\d+)?$`)
-
-func fitsCounter(document []byte) bool {
-	number, err := strconv.ParseFloat(string(document), 64)
-	return err == nil && numberPattern.Match(document) && math.Abs(number) <= 1<<63
-}
 
 // A Kind is a type of collection.
 type Kind string

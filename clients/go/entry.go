@@ -1,7 +1,6 @@
 package stator
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -21,7 +20,7 @@ type Entry[T any] struct {
 
 	codec Codec[T]
 	merge func([]T) T
-	// kind is the type of the typed value among the siblings, if there is one.
+	// kind is the type of the map, set or sorted set among the siblings, if there is one.
 	kind Kind
 }
 
@@ -91,8 +90,8 @@ func (b *Bucket[T]) newEntry(key string, siblings []sibling, context, etag strin
 	allExpire := true
 	for _, s := range live {
 		entry.Raw = append(entry.Raw, s.Value)
-		if s.ContentType == typedMediaType {
-			entry.kind = cmp.Or(s.Meta.Type, "typed value")
+		if s.ContentType == typedMediaType && slices.Contains([]Kind{KindMap, KindSet, KindSortedSet}, s.Meta.Type) {
+			entry.kind = s.Meta.Type
 		}
 		expires := parseExpiry(s.ExpiresAt)
 		allExpire = allExpire && !expires.IsZero()

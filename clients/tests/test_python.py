@@ -236,20 +236,10 @@ def test_json_is_that_of_the_standard_library():
             stator.JSON.encode(mistake)
 
 
-def test_an_update_of_a_counter_keeps_the_increments_since_its_read(node, name):
-    def double(total):
-        stator.Client(node.url, timeout=TIMEOUT).counter(name, "key").add(1)
-        return 2 * total
-
+@pytest.mark.parametrize("content_type", ["application/vnd.stator+json", "Application/vnd.stator+json; charset=utf-8"])
+def test_a_codec_for_typed_values_updates_a_set(node, name, content_type):
     db = stator.Client(node.url, timeout=TIMEOUT)
-    db.counter(name, "key").add(5)
-    db.bucket(name).update("key", double)
-    assert db.counter(name, "key").get() == 11
-
-
-def test_a_codec_for_typed_values_updates_a_set(node, name):
-    db = stator.Client(node.url, timeout=TIMEOUT)
-    codec = stator.Codec("application/vnd.stator+json", stator.JSON.encode, stator.JSON.decode)
+    codec = stator.Codec(content_type, stator.JSON.encode, stator.JSON.decode)
     db.set(name, "key").add("a")
     db.bucket(name, codec=codec).update("key", lambda members: [*members, "b"])
     assert db.set(name, "key").get() == {"a", "b"}

@@ -29,7 +29,6 @@ def function(python, script):
 
 union = function(lambda carts: sorted({item for cart in carts for item in cart}), "c => [...new Set(c.flat())].sort()")
 increment = function(lambda number: (number or 0) + 1, "(number = 0) => number + 1")
-
 unchanged = function(lambda value: value, "(value) => value")
 
 
@@ -127,6 +126,14 @@ def test_update_refuses_a_collection(db, name, prefix):
     assert db.map(name, "map").add("a", 1) == 2
 
 
+@pytest.mark.parametrize("prefix", ["", "strong."])
+def test_update_refuses_a_collection_that_was_put_whole(db, node, name, prefix):
+    headers = {"content-type": "application/vnd.stator+json; charset=utf-8"}
+    httpx.put(f"{node.url}/v1/kv/{prefix}{name}/key", json=["a"], headers=headers, timeout=TIMEOUT).raise_for_status()
+    with pytest.raises(stator.RefusedError, match="turn the set"):
+        db.bucket(prefix + name).update("key", unchanged)
+
+
 def test_update_refuses_a_collection_among_siblings(db, name):
     carts = db.bucket(name, merge=union)
     db.set(name, "alice").add("milk")
@@ -137,22 +144,21 @@ def test_update_refuses_a_collection_among_siblings(db, name):
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_update_leaves_a_counter_a_counter(db, name, conflicts):
-    bucket = db.bucket(name)
-    bucket.configure(conflicts=conflicts, ttl=60_000)
-    counter = db.counter(name, "key")
+def test_an_updated_counter_can_be_incremented(db, name, conflicts):
+    bucket, counter = db.bucket(name), db.counter(name, "key")
+    bucket.configure(conflicts=conflicts)
     counter.add(5)
-    counter.expire(3600)
-    expires = bucket.get("key").expires
-    for mistake in (function(lambda _: "six", "() => 'six'"), function(lambda _: 1e30, "() => 1e30")):
-        with pytest.raises(stator.RefusedError, match="return a number"):
-            bucket.update("key", mistake)
     assert bucket.update("key", increment) == 6
-    assert bucket.get("key").expires == expires
-    bucket.update("key", increment, ttl=7200)
-    assert bucket.get("key").expires > expires
-    counter.expire(3600)  # A plain number refuses this.
-    assert counter.add(1) == 8
+    assert counter.add(1) == 7
+
+
+@pytest.mark.parametrize("prefix", ["", "strong."])
+def test_update_replaces_other_typed_values(db, node, name, prefix):
+    bucket = db.bucket(prefix + name)
+    for key, change in {"add": 5, "max": 5, "min": 5, "observe": ["a"], "set": True}.items():
+        httpx.post(f"{node.url}/v1/kv/{prefix}{name}/{key}", json={key: change}, timeout=TIMEOUT).raise_for_status()
+        bucket.update(key, function(lambda _: "six", "() => 'six'"))
+        assert bucket.get(key).value == "six"
 
 
 def test_expired_objects_are_missing(db, name):

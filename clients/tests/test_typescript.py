@@ -217,7 +217,7 @@ def test_an_object_in_a_map_loses_its_functions(run):
 
 def test_a_codec_for_typed_values_updates_a_set(run):
     run("""
-        const codec = { ...stator.TEXT, contentType: "application/vnd.stator+json" };
+        const codec = { ...stator.TEXT, contentType: "application/vnd.stator+json; charset=utf-8" };
         await db.set(name, "key").add("a");
         await db.bucket(name, { codec }).update("key", () => '["b"]');
         assert.deepEqual(await db.set(name, "key").get(), new Set(["b"]));

@@ -1,7 +1,7 @@
 // Reads and writes of plain and strong keys.
 
 import { execute, isTransient, type Keep, notSent, type Operation } from "./batch.js";
-import { Assembly, entriesOf, type ExactField, fitsCounter, type Kind, kindOf, MEDIA_TYPE } from "./documents.js";
+import { Assembly, entriesOf, type ExactField, type Kind, kindOf, MEDIA_TYPE } from "./documents.js";
 import { ttlOf, type TtlOptions } from "./duration.js";
 import { BatchError, ConditionFailedError, RefusedError, StatorError } from "./errors.js";
 import {
@@ -62,24 +62,19 @@ function ttlHeader(ttl: number | undefined): Headers {
   return ttl === undefined ? {} : { "stator-ttl": String(ttl) };
 }
 
-function siblingsIn({ body }: Response): Sibling[] {
-  return (JSON.parse(body.toString()) as { siblings: Sibling[] }).siblings;
-}
-
-/** The type of the typed value that a read has found, alone or among siblings. */
-function typeIn(response: Response): string | undefined {
-  const { status, headers } = response;
-  if (status === 300) {
-    const typed = siblingsIn(response).find((sibling) => sibling.content_type === MEDIA_TYPE);
-    return typed && (typed.meta?.type ?? "typed value");
+/** Throws if a read has found a map, set or sorted set, alone or among siblings. */
+function refuseCollection(key: string, { status, headers, body }: Response): void {
+  const values = status === 300
+    ? (JSON.parse(body.toString()) as { siblings: Sibling[] }).siblings
+    : [{ content_type: headers["content-type"], meta: { type: headers["stator-meta-type"] } }];
+  for (const value of values) {
+    const kind = value.meta?.type ?? "";
+    if (value.content_type === MEDIA_TYPE && ["map", "set", "sorted set"].includes(kind)) {
+      const advice = "use the operations of that type, or replace it with put";
+      const message = `an update would turn the ${kind} '${key}' into a plain value: ${advice}`;
+      throw new RefusedError(message, undefined, "wrong-type");
+    }
   }
-  return headers["content-type"] === MEDIA_TYPE ? (headers["stator-meta-type"] ?? "typed value") : undefined;
-}
-
-function typeError(key: string, kind: string): RefusedError {
-  const advice = kind === "counter" ? "return a number of at most 64 bits" : "use the operations of that type";
-  const message = `an update would turn the ${kind} '${key}' into a plain value: ${advice}, or replace it with put`;
-  return new RefusedError(message, undefined, "wrong-type");
 }
 
 function keyList(keys: Iterable<string>): string[] {
@@ -114,8 +109,7 @@ export class Bucket<T> {
   /** Replaces the values that the context covers. Returns the new version of a strong key, and otherwise 0. */
   async put(key: string, value: T, options: PutOptions = {}): Promise<number> {
     const { context, ifVersion, fence } = options;
-    const headers = { ...conditions(ifVersion, fence), ...ttlHeader(ttlOf(options)) };
-    return this.#store(key, encode(this.#format.codec, value), context, headers);
+    return this.#store(key, value, context, { ...conditions(ifVersion, fence), ...ttlHeader(ttlOf(options)) });
   }
 
   /** Deletes the values that the context covers. */
@@ -126,8 +120,7 @@ export class Bucket<T> {
   /**
    * Reads, merges siblings, applies `fn`, and stores and returns its result. Keeps the expiry unless given `ttl`.
    * In a strong bucket this is atomic, and `fn` runs again if another write came first.
-   * A client's updates of one key take turns.
-   * A counter stays a counter; other typed values, such as sets and maps, are refused.
+   * A client's updates of one key take turns. A map, set or sorted set is refused.
    */
   async update(
     key: string,
@@ -258,7 +251,9 @@ export class Bucket<T> {
   #decode(key: string, response: Response, format: Format<T>): Entry<T> {
     const { status, headers, body } = response;
     const context = headers["stator-context"] ?? "";
-    if (status === 300) return entryOf(format, key, siblingsIn(response), context);
+    if (status === 300) {
+      return entryOf(format, key, (JSON.parse(body.toString()) as { siblings: Sibling[] }).siblings, context);
+    }
     if (status === 404) return entryOf(format, key, [], context);
     const version = isStrong(this.name) ? versionOf(response) : 0;
     return new Entry(format, key, [body], context, version, headers["stator-expires"]);
@@ -270,23 +265,18 @@ export class Bucket<T> {
     merge: Merge<T> | undefined,
     { ttl, fence }: UpdateOptions,
   ): Promise<T> {
-    const { codec } = this.#format;
     let deadline: number | undefined;
     for (let attempt = 0; ; attempt++) {
       const response = await this.#read(key);
       // A codec with this content type writes typed values itself.
-      const kind = codec.contentType === MEDIA_TYPE ? undefined : typeIn(response);
-      if (kind && kind !== "counter") throw typeError(key, kind);
-      const entry = this.#decode(key, response, { codec, merge });
+      if (!this.#format.codec.contentType.toLowerCase().startsWith(MEDIA_TYPE)) refuseCollection(key, response);
+      const entry = this.#decode(key, response, { ...this.#format, merge });
       deadline ??= performance.now() + this.#route.timeoutMs;
       const value = await fn(entry.value);
-      const body = encode(codec, value);
-      if (kind && !fitsCounter(body)) throw typeError(key, kind);
       const headers = { ...conditions(undefined, fence), ...ttlHeader(ttl) };
       if (ttl === undefined && entry.raw.length > 0) headers["stator-expires"] = entry.expires ?? "never";
       try {
-        await this.#store(key, body, entry.context, headers);
-        if (kind) await this.#resumeCounter(key, headers);
+        await this.#store(key, value, entry.context, headers);
         return value;
       } catch (error) {
         const isOutdated = error instanceof ConditionFailedError && (fence === undefined || error.version !== entry.version);
@@ -294,16 +284,6 @@ export class Bucket<T> {
         if (!(isOutdated || hasExpired) || performance.now() >= deadline) throw error;
       }
       await this.#route.timers.sleep(pause(attempt));
-    }
-  }
-
-  /** Makes a stored number a counter again. A typed put would instead erase the increments since the read. */
-  async #resumeCounter(key: string, expiry: Headers): Promise<void> {
-    try {
-      await this.#route.send({ method: "POST", target: this.#target(key, { add: 0 }), headers: expiry });
-    } catch (error) {
-      // The update has succeeded, and the next increment has the same effect.
-      if (!(error instanceof StatorError)) throw error;
     }
   }
 
@@ -345,7 +325,7 @@ export class Bucket<T> {
       }
       try {
         if (value === undefined) await this.#write("DELETE", key, context, {});
-        else await this.#store(key, Buffer.from(value, "base64"), context, ttlHeader(ttl));
+        else await this.#storeBytes(key, Buffer.from(value, "base64"), context, ttlHeader(ttl));
       } catch (error) {
         if (!(error instanceof StatorError)) throw error;
         errors.set(key, error);
@@ -355,7 +335,11 @@ export class Bucket<T> {
     return errors;
   }
 
-  async #store(key: string, body: Uint8Array, context: string | undefined, headers: Headers): Promise<number> {
+  #store(key: string, value: T, context: string | undefined, headers: Headers): Promise<number> {
+    return this.#storeBytes(key, encode(this.#format.codec, value), context, headers);
+  }
+
+  async #storeBytes(key: string, body: Uint8Array, context: string | undefined, headers: Headers): Promise<number> {
     const typed = { ...headers, "content-type": this.#format.codec.contentType };
     const response = await this.#write("PUT", key, context, typed, body);
     return isStrong(this.name) ? versionOf(response) : 0;

@@ -78,11 +78,6 @@ export function encodeNumber(number: number | PreciseNumber): number | PreciseNu
   return typeof number === "number" && Math.abs(number) > Number.MAX_SAFE_INTEGER ? asNumber(BigInt(number)) : number;
 }
 
-export function fitsCounter(document: Uint8Array): boolean {
-  const text = Buffer.from(document).toString();
-  return /^-?\d+(\.\d+)?([eE][+-]?\d+)?$/.test(text) && Math.abs(Number(text)) <= 2 ** 63;
-}
-
 /** The entries of a `Map` or of an object. */
 export function entriesOf<T>(members: Readonly<Record<string, T>> | ReadonlyMap<string, T>): [string, T][] {
   const tag = tagOf(members);

@@ -13,7 +13,6 @@ use std::time::Instant;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use stator_core::object::Amount;
 use stator_core::types::Kind;
 use stator_db::json::MEDIA_TYPE;
 
@@ -115,8 +114,7 @@ pub enum TypedError {
     /// The value can't be serialized as JSON, for example because it contains a NaN. Nothing was written.
     #[error("the value can't be written as JSON: {0}")]
     Value(String),
-    /// An update would turn a set, a map or another [typed value](crate::types) into a plain one. Nothing was
-    /// written.
+    /// An update would turn a map, set or sorted set into a plain value. Nothing was written.
     #[error(
         "an update would turn the {kind} {key} into a plain value: use the operations of that type, or \
          replace it with put"
@@ -249,8 +247,7 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
     /// [indeterminate](crate::Outcome::Indeterminate) write is returned as an error instead, because only the
     /// caller knows whether `change` is safe to apply twice.
     ///
-    /// A counter stays a counter. Other typed values, such as sets and maps, fail with
-    /// [`TypedError::WrongType`].
+    /// A map, set or sorted set fails with [`TypedError::WrongType`].
     ///
     /// The result gets the bucket's time to live, or none. To keep the value's expiry, use
     /// [`Self::update_keeping_expiry`].
@@ -315,26 +312,14 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
     {
         let name = self.object(key);
         let Current { fetched, expiry } = self.read_current(name, policy).await?;
-        let wrong_type = |kind| TypedError::WrongType { key: self.display_name(key), kind };
-        let is_counter = match stored_type(&fetched) {
-            Some(kind) if kind != Kind::Counter.name() => return Err(wrong_type(kind)),
-            kind => kind.is_some(),
-        };
+        if let Some(kind) = stored_collection(&fetched) {
+            let (key, kind) = (self.display_name(key), kind.name().to_owned());
+            return Err(TypedError::WrongType { key, kind });
+        }
         let (values, context, _) = self.decode(key, fetched)?;
         let mut value = merge_all(values).unwrap_or_default();
         change(&mut value);
-        let object = encode(&value)?;
-        if is_counter && Amount::parse(&object.value).is_none() {
-            return Err(wrong_type(Kind::Counter.name().to_owned()));
-        }
-        let written = self.replace(name, object, expiry, context.as_ref()).await?;
-        if is_counter {
-            let resume = |node: Client| async move {
-                node.resume_counter(name, expiry, &self.options).await
-            };
-            // The update has succeeded, and the next increment has the same effect.
-            let _ = self.client.route().execute(resume).await;
-        }
+        let written = self.replace(name, encode(&value)?, expiry, context.as_ref()).await?;
         Ok((value, written))
     }
 
@@ -417,20 +402,22 @@ fn encode(value: &impl Serialize) -> Result<NewObject, TypedError> {
     })
 }
 
-/// The type of the typed value that a read has found, alone or among siblings.
-fn stored_type(fetched: &Fetched) -> Option<String> {
-    let is_typed = |content_type: Option<&str>| content_type == Some(MEDIA_TYPE);
-    let kind = match fetched {
-        Fetched::Object(object) if is_typed(object.head.content_type.as_deref()) => {
-            object.head.meta.iter().find(|(name, _)| name == "type").map(|(_, kind)| kind)
-        }
-        Fetched::Siblings(conflict) => {
-            let mut siblings = conflict.siblings.iter();
-            siblings.find(|sibling| is_typed(sibling.content_type.as_deref()))?.meta.get("type")
-        }
-        _ => return None,
+/// The type of the map, set or sorted set that a read has found, alone or among siblings.
+fn stored_collection(fetched: &Fetched) -> Option<Kind> {
+    let collection = |content_type: Option<&str>, name: &str| {
+        let mut kinds = [Kind::Map, Kind::Set, Kind::Sorted].into_iter();
+        kinds.find(|kind| content_type == Some(MEDIA_TYPE) && kind.name() == name)
     };
-    Some(kind.map_or("typed value", String::as_str).to_owned())
+    match fetched {
+        Fetched::NotFound { .. } => None,
+        Fetched::Object(object) => {
+            let (_, name) = object.head.meta.iter().find(|(name, _)| name == "type")?;
+            collection(object.head.content_type.as_deref(), name)
+        }
+        Fetched::Siblings(conflict) => conflict.siblings.iter().find_map(|sibling| {
+            collection(sibling.content_type.as_deref(), sibling.meta.get("type")?)
+        }),
+    }
 }
 
 fn merge_all<T: Merge>(mut values: Vec<T>) -> Option<T> {

@@ -57,17 +57,29 @@ async fn update_refuses_collections() {
 }
 
 #[tokio::test]
-async fn update_leaves_counter_a_counter() {
+async fn updated_counter_can_be_incremented() {
     let (_dir, node) = Node::standalone(&[]);
     for (client, key) in clients(&node).iter().zip(["http", "native"]) {
         let path = format!("/v1/kv/b/{key}");
         let bucket = bucket(client, "b");
         write(&node, &Request::new("POST", format!("{path}?add=5")));
-        let refusal = bucket.update(key, |value| value.0 = json!("six")).await;
-        assert!(matches!(refusal, Err(TypedError::WrongType { .. })), "{refusal:?}");
         bucket.update(key, |value| value.0 = json!(6)).await.expect("it is a number");
-        assert_eq!(header(&node, &path, "stator-meta-type").as_deref(), Some("counter"));
         assert_eq!(client.counter("b", key).add(1).await.expect("it is a counter"), 7);
+    }
+}
+
+#[tokio::test]
+async fn update_replaces_other_typed_values() {
+    let (_dir, node) = Node::standalone(&[]);
+    for client in clients(&node) {
+        for update in [r#"{"add": 5}"#, r#"{"max": 5}"#, r#"{"set": true}"#] {
+            write(&node, &Request::new("DELETE", "/v1/kv/b/k"));
+            write(&node, &Request::new("POST", "/v1/kv/b/k").body(update.to_owned()));
+            let bucket = bucket(&client, "b");
+            bucket.update("k", |value| value.0 = json!("six")).await.expect("it is no collection");
+            let found = bucket.get("k").await.expect("it is read");
+            assert_eq!(found.value.map(|value| value.0), Some(json!("six")));
+        }
     }
 }
 

@@ -2,7 +2,6 @@
 
 import json
 import math
-import re
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
@@ -58,10 +57,6 @@ def encode_number(number: float) -> float:
     if not math.isfinite(number):
         raise ValueError(f"{number} is not a finite number: store it as text")
     return number
-
-
-def fits_counter(document: bytes) -> bool:
-    return bool(re.fullmatch(rb"-?\d+(\.\d+)?([eE][+-]?\d+)?", document)) and abs(float(document)) <= 2**63
 
 
 def encode_field(value: object) -> object:

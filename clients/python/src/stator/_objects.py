@@ -4,14 +4,13 @@ import json
 import time
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
 from dataclasses import replace
 from itertools import count
 from typing import Any, Generic, Literal, TypedDict, TypeVar, Unpack
 from urllib.parse import quote
 
 from . import _batch
-from ._documents import MEDIA_TYPE, Assembly, fits_counter, kind_of
+from ._documents import MEDIA_TYPE, Assembly, kind_of
 from ._duration import Duration, ttl_of
 from ._listing import ListedEntry, Listing, Range
 from ._route import Request, Response, Route, Sleep, Steps, pause, target
@@ -70,19 +69,17 @@ def _version(etag: str) -> int:
     return int(tag) if tag.isdigit() else 0
 
 
-def _type_in(response: Response) -> str | None:
-    """The type of the typed value that a read has found, alone or among siblings."""
+def _refuse_collection(key: str, response: Response) -> None:
+    """Raises if a read has found a map, set or sorted set, alone or among siblings."""
+    types = [(response.headers.get("content-type"), response.headers.get("stator-meta-type"))]
     if response.status == 300:
-        typed = (value for value in json.loads(response.body)["siblings"] if value.get("content_type") == MEDIA_TYPE)
-        return next((value["meta"].get("type", "typed value") for value in typed), None)
-    is_typed = response.headers.get("content-type") == MEDIA_TYPE
-    return response.headers.get("stator-meta-type", "typed value") if is_typed else None
-
-
-def _type_error(key: str, kind: str) -> RefusedError:
-    advice = "return a number of at most 64 bits" if kind == "counter" else "use the operations of that type"
-    message = f"an update would turn the {kind} {key!r} into a plain value: {advice}, or replace it with put"
-    return RefusedError(message, code="wrong-type")
+        values = json.loads(response.body)["siblings"]
+        types = [(value.get("content_type"), value.get("meta", {}).get("type")) for value in values]
+    for content_type, kind in types:
+        if content_type == MEDIA_TYPE and kind in ("map", "set", "sorted set"):
+            advice = "use the operations of that type, or replace it with put"
+            message = f"an update would turn the {kind} {key!r} into a plain value: {advice}"
+            raise RefusedError(message, code="wrong-type")
 
 
 def _key_list(keys: Iterable[str]) -> list[str]:
@@ -126,7 +123,7 @@ class BucketSteps(Generic[T]):
         Returns the new version of a strong key, and otherwise 0. `if_version=0` requires a missing key.
         """
         headers = conditions(if_version, fence) | ({} if ttl is None else {"stator-ttl": str(ttl_of(ttl))})
-        return (yield from self._store(key, self._codec.encode(value), context, headers))
+        return (yield from self._store(key, value, context, headers))
 
     def _delete(
         self, key: str, *, context: str | None = None, if_version: int | None = None, fence: int | None = None
@@ -146,30 +143,24 @@ class BucketSteps(Generic[T]):
         """Reads, merges siblings, applies `fn`, and stores and returns its result. Keeps the expiry unless given `ttl`.
 
         In a strong bucket this is atomic, and `fn` runs again if another write came first. A client's updates of
-        one key take turns. A counter stays a counter; other typed values, such as sets and maps, are refused.
+        one key take turns. A map, set or sorted set is refused.
         """
         deadline = time.monotonic() + self._route.timeout
         attempts = count()
         while True:
             response = yield from self._read(key)
             # A codec with this content type writes typed values itself.
-            kind = None if self._codec.content_type == MEDIA_TYPE else _type_in(response)
-            if kind and kind != "counter":
-                raise _type_error(key, kind)
+            if not self._codec.content_type.lower().startswith(MEDIA_TYPE):
+                _refuse_collection(key, response)
             entry = self._decode(key, response)
             value = fn(replace(entry, _merge=merge or self._merge).value)
-            body = self._codec.encode(value)
-            if kind and not fits_counter(body):
-                raise _type_error(key, kind)
             headers = conditions(None, fence)
             if ttl is not None:
                 headers["stator-ttl"] = str(ttl_of(ttl))
             elif entry.raw:
                 headers["stator-expires"] = entry.expires or "never"
             try:
-                yield from self._store(key, body, entry.context, headers)
-                if kind:
-                    yield from self._resume_counter(key, headers)
+                yield from self._store(key, value, entry.context, headers)
                 return value
             except ConditionFailedError as error:
                 is_fenced_off = fence is not None and error.version == entry.version
@@ -180,12 +171,6 @@ class BucketSteps(Generic[T]):
                 if not has_expired or time.monotonic() >= deadline:
                     raise
             yield Sleep(pause(next(attempts)))
-
-    def _resume_counter(self, key: str, expiry: dict[str, str]) -> Steps[None]:
-        """Makes a stored number a counter again. A typed put would instead erase the increments since the read."""
-        # The update has succeeded, and the next increment has the same effect.
-        with suppress(StatorError):
-            yield from self._route.send(Request("POST", self._target(key, add=0), expiry))
 
     def _get_many(self, keys: Iterable[str]) -> Steps[dict[str, Entry[T]]]:
         """Reads keys in batches. The result has an entry for each, also if it is missing."""
@@ -266,9 +251,9 @@ class BucketSteps(Generic[T]):
     def _read(self, key: str) -> Steps[Response]:
         return self._route.send(Request("GET", self._target(key), {"accept": "application/json"}))
 
-    def _store(self, key: str, body: bytes, context: str | None, headers: dict[str, str]) -> Steps[int]:
+    def _store(self, key: str, value: T, context: str | None, headers: dict[str, str]) -> Steps[int]:
         headers = headers | {"content-type": self._codec.content_type}
-        response = yield from self._write("PUT", key, context, headers, body)
+        response = yield from self._write("PUT", key, context, headers, self._codec.encode(value))
         return version_of(response) if is_strong(self.name) else 0
 
     def _operation(self, name: str, key: str) -> dict[str, object]:

@@ -3,15 +3,14 @@
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, Method, Response, StatusCode};
+use http::{HeaderName, Response, StatusCode};
 use serde::Deserialize;
 
 use super::{Context, Fetched, NewObject, ObjectName, RequestOptions, Written, header_text};
 use crate::error::ClientError;
 use crate::outcome::Effect;
-use crate::path::direct_path;
 use crate::stored_object::{Expiry, StoredValue};
-use crate::transport::{Call, Client};
+use crate::transport::Client;
 
 const EXPIRES: HeaderName = HeaderName::from_static("stator-expires");
 
@@ -53,26 +52,9 @@ impl Client {
         context: Option<&Context>,
         options: &RequestOptions,
     ) -> Result<Written, ClientError> {
-        Ok(self.put_with_headers(name, object, expiry_headers(expiry), context, options).await?.0)
+        let (_, headers) = StoredValue { expiry, ..StoredValue::default() }.into_request();
+        Ok(self.put_with_headers(name, object, headers, context, options).await?.0)
     }
-
-    /// Makes a stored number a counter again. A typed put would instead erase the increments since the read.
-    pub(crate) async fn resume_counter(
-        &self,
-        name: ObjectName<'_>,
-        expiry: Expiry,
-        options: &RequestOptions,
-    ) -> Result<(), ClientError> {
-        let query = options.query().with("add", Some("0".to_owned()));
-        let path = query.append_to(&direct_path(name.bucket, name.key));
-        let mut call = Call::write(Method::POST, path, Bytes::new());
-        call.headers = expiry_headers(expiry);
-        self.fetch_ok(call.with_timeout(options.server_timeout())).await.map(drop)
-    }
-}
-
-fn expiry_headers(expiry: Expiry) -> HeaderMap {
-    StoredValue { expiry, ..StoredValue::default() }.into_request().1
 }
 
 /// The expiry of the value that lives longest, or the bucket's if there is no value. `None` if the response is
