@@ -15,6 +15,8 @@ pub(super) enum Effect {
     Adds,
     /// A plain put or delete. The result is the same as if a newer plain write had followed it.
     Overwrites,
+    /// Like [`Self::Overwrites`], for the value of a map's field, or for a member's score.
+    OverwritesMember,
     /// Any other write. It can't be ordered before a newer one afterwards, since either may depend on the other.
     Modifies,
 }
@@ -72,6 +74,11 @@ impl Effect {
         match change.edits[..] {
             [] | [Edit::ClearSeen | Edit::ConfirmHead(..)] => Self::Harmless,
             _ if change.edits.iter().all(adds) => Self::Adds,
+            [Edit::Write(None, _)] | [Edit::Clear(None), Edit::Write(None, _)]
+                if change.head_stamps.is_some() =>
+            {
+                Self::OverwritesMember
+            }
             _ => Self::Modifies,
         }
     }
@@ -79,22 +86,39 @@ impl Effect {
     /// Judges a late write by its row's current state.
     pub(super) fn judge(self, state: &ObjectState, cutoffs: Cutoffs) -> Verdict {
         let is_newer = |stamp: Stamp| cutoffs.known < stamp && stamp <= cutoffs.now;
-        let plain = state.siblings().iter().map(|sibling| sibling.stamp);
-        let newest_plain = plain.filter(|&stamp| is_newer(stamp)).max();
-        let mut cells = state.entries().iter().filter(|entry| is_newer(entry.stamp)).peekable();
-        if newest_plain.is_none() && cells.peek().is_none() {
+        let mut plain = state.siblings().iter().map(|sibling| sibling.stamp);
+        let has_newer_plain = plain.clone().any(is_newer);
+        let mut newer = state.entries().iter().filter(|entry| is_newer(entry.stamp)).peekable();
+        if !has_newer_plain && newer.peek().is_none() {
             return Verdict::Write;
         }
-        let only_additions = newest_plain.is_none()
-            && cells.all(|entry| is_addition(&entry.cell) || matches!(entry.cell, Cell::Expiry(_)));
-        // Other siblings or older members would outlive a delete that yields.
-        let is_overwritten = newest_plain > Some(cutoffs.arrived)
-            && state.siblings().len() == 1
-            && state.entries().iter().all(|entry| entry.cell.is_marker());
+        let follows_arrival = |stamp: Stamp| is_newer(stamp) && stamp > cutoffs.arrived;
+        let mut values = state.entries().iter().filter(|entry| !entry.cell.is_marker());
         match self {
             Self::Harmless => Verdict::WriteBeside,
-            Self::Adds if only_additions => Verdict::WriteBeside,
-            Self::Overwrites if is_overwritten => Verdict::Yield,
+            Self::Adds
+                if !has_newer_plain
+                    && newer.all(|entry| {
+                        is_addition(&entry.cell) || matches!(entry.cell, Cell::Expiry(_))
+                    }) =>
+            {
+                Verdict::WriteBeside
+            }
+            // Other siblings or older members would outlive a delete that yields.
+            Self::Overwrites
+                if plain.len() == 1 && plain.all(follows_arrival) && values.next().is_none() =>
+            {
+                Verdict::Yield
+            }
+            Self::OverwritesMember
+                if values.all(|entry| is_newer(entry.stamp))
+                    && (plain.any(follows_arrival)
+                        || newer.any(|entry| {
+                            !is_addition(&entry.cell) && follows_arrival(entry.stamp)
+                        })) =>
+            {
+                Verdict::Yield
+            }
             _ => Verdict::Refuse,
         }
     }

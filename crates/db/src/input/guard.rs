@@ -8,6 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use stator_core::feature::Feature;
 use stator_core::object::{ConflictRule, ObjectKey, ObjectState};
+use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::request::{
     ClientResult, GetResponse, NewValue, Operation, Precedence, PutRequest, RequestError, Response,
     StrongOutcome,
@@ -281,7 +282,12 @@ impl InputGuard {
                     && let Some(seen) =
                         change.seen.as_ref().filter(|seen| seen.generation.is_some()) =>
             {
-                GetResponse { state: seen.state.clone(), ..GetResponse::unwritten() }
+                GetResponse {
+                    state: seen.state.clone(),
+                    round: CollectRound(seen.round),
+                    generation: seen.generation,
+                    ..GetResponse::unwritten()
+                }
             }
             _ => self.read(connection, key, quorum, timeout).await?,
         };
@@ -418,7 +424,7 @@ fn confirmation(write: &Operation, read: &GetResponse) -> Operation {
     let (key, quorum) = match write {
         Operation::Put(put) => (&put.key, put.quorum),
         Operation::Delete { key, quorum } => (key, *quorum),
-        _ => unreachable!("only plain puts and deletes yield"),
+        _ => unreachable!("strong keys never yield"),
     };
     Operation::Put(Box::new(PutRequest {
         key: key.clone(),

@@ -302,7 +302,11 @@ impl Stream {
                     self.record_traffic(written, Instant::now());
                     self.on_contact();
                 }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    // The client has replies to read, and may still be sending its pipeline.
+                    self.on_contact();
+                    return Ok(());
+                }
                 Err(error) => return Err(error),
             }
         }
