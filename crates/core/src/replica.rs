@@ -12,7 +12,7 @@
 //! ```text
 //! operations   read, write, merge, strong, listing, garbage, damage, dropped, maintenance, warmups
 //! parts        actors, buffer, cache, commits, trees (with buckets), scrub, quarantine (with lost), rounds,
-//!              expiry and collecting (with marks), key_index, member_index, changes
+//!              expiry and collecting (with marks), recent_deletes, key_index, member_index, changes
 //! views        rows (with copying and streaming), members
 //! ```
 
@@ -40,6 +40,7 @@ mod merge;
 mod quarantine;
 mod read;
 pub mod readable;
+mod recent_deletes;
 mod record;
 mod rounds;
 mod rows;
@@ -95,6 +96,7 @@ use self::member_index::MemberIndexes;
 use self::members::Members;
 use self::quarantine::Quarantine;
 use self::read::OldState;
+use self::recent_deletes::RecentDeletes;
 use self::rows::ObjectBuffer;
 use self::scrub::Scrub;
 use self::summary::summarize_state;
@@ -134,6 +136,7 @@ pub struct Replica {
     member_indexes: MemberIndexes,
     pub(crate) expiry: Expiry,
     pub(crate) collector: Collector,
+    recent_deletes: RecentDeletes,
     pub(crate) quarantine: Quarantine,
     /// The collection rounds of the shard's partitions (rule 13, collection).
     pub rounds: Rounds,
@@ -196,6 +199,7 @@ impl Replica {
             cache,
             expiry: Expiry::default(),
             collector: Collector::default(),
+            recent_deletes: RecentDeletes::default(),
             quarantine: Quarantine::default(),
             now: Now::default(),
             rounds: Rounds::default(),

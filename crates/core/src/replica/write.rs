@@ -250,6 +250,11 @@ impl Replica {
         let (before, current) =
             self.load_for_mint(store_key, &write, store, out).map_err(MintError::Unreadable)?;
         write.check_siblings(&current)?;
+        if let Precedence::AtMost(stamp) = write.precedence
+            && self.recent_deletes.outrank(write.key.token(), stamp, wall)
+        {
+            write.value = NewValue::Tombstone;
+        }
         let (key, partition) = (write.key, write.partition);
         let is_plain = !matches!(write.value, NewValue::Typed(_));
         if !is_plain {
