@@ -80,6 +80,12 @@ impl Input {
         state
     }
 
+    /// Refuses the writes among all input so far, as after a timeout.
+    pub(crate) fn expire(&self) {
+        let now = self.now();
+        self.age().on_timeout(now);
+    }
+
     /// Refuses a change that has waited through a timeout, or through a freeze longer than `timeout`.
     pub(crate) fn check(&self, timeout: Duration) -> Result<(), RequestError> {
         // Reading the clock detects a freeze that has just ended.
@@ -140,7 +146,6 @@ impl Arrival {
             }
             _ => return,
         };
-        let now = connection.now();
-        connection.age().on_timeout(now);
+        connection.expire();
     }
 }

@@ -38,7 +38,7 @@ impl Socket {
     /// client's `close_notify`.
     pub(crate) fn has_input(&mut self) -> bool {
         match self {
-            Self::Plain(stream) => rustix::io::ioctl_fionread(stream.tcp()).unwrap_or(0) > 0,
+            Self::Plain(stream) => stream.unread_bytes() > 0,
             Self::Tls(stream) => {
                 let input = Pin::new(stream).poll_fill_buf(&mut Context::from_waker(Waker::noop()));
                 !matches!(input, Poll::Ready(Ok([]) | Err(_)))

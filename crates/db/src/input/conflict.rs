@@ -13,6 +13,8 @@ pub(super) enum Effect {
     Harmless,
     /// It merges with other additions, such as an increment.
     Adds,
+    /// It sets the expiry of a typed value, which applies to later additions too.
+    Renews,
     /// A plain put or delete. The result is the same as if a newer plain write had followed it.
     Overwrites,
     /// Like [`Self::Overwrites`], for the value of a map's field, or for a member's score.
@@ -73,6 +75,7 @@ impl Effect {
         let adds = |edit: &Edit| matches!(edit, Edit::Write(_, cell) if is_addition(cell));
         match change.edits[..] {
             [] | [Edit::ClearSeen | Edit::ConfirmHead(..)] => Self::Harmless,
+            [Edit::Write(None, Cell::Expiry(_))] => Self::Renews,
             _ if change.edits.iter().all(adds) => Self::Adds,
             [Edit::Write(None, _)] | [Edit::Clear(None), Edit::Write(None, _)]
                 if change.head_stamps.is_some() =>
@@ -102,6 +105,9 @@ impl Effect {
                         is_addition(&entry.cell) || matches!(entry.cell, Cell::Expiry(_))
                     }) =>
             {
+                Verdict::WriteBeside
+            }
+            Self::Renews if !has_newer_plain && newer.all(|entry| is_addition(&entry.cell)) => {
                 Verdict::WriteBeside
             }
             // Other siblings or older members would outlive a delete that yields.

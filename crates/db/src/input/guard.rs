@@ -8,7 +8,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use stator_core::feature::Feature;
 use stator_core::object::{ConflictRule, ObjectKey, ObjectState};
-use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::request::{
     ClientResult, GetResponse, NewValue, Operation, Precedence, PutRequest, RequestError, Response,
     StrongOutcome,
@@ -147,7 +146,7 @@ impl InputGuard {
         match (connection.send(Step::Request, operation, timeout).await, retry) {
             // Its turn didn't come within the timeout, so it is late now.
             (Err(RequestError::Expired), Some(operation)) => {
-                Box::pin(self.retry(connection, operation, timeout)).await
+                Box::pin(self.write_late(connection, operation, timeout)).await
             }
             (result, _) => self.finish(connection, started, result),
         }
@@ -247,20 +246,6 @@ impl InputGuard {
         Some(max_stamp)
     }
 
-    /// Like [`Self::write_late`], but doesn't rely on the reads of a typed update, which are too old.
-    async fn retry(
-        &self,
-        connection: &impl Connection,
-        operation: Operation,
-        timeout: Duration,
-    ) -> ClientResult {
-        let Operation::Put(put) = &operation else {
-            return self.write_late(connection, operation, timeout).await;
-        };
-        let read = self.read(connection, &put.key, put.quorum, timeout).await?;
-        self.write_checked(connection, operation, &read, timeout).await
-    }
-
     async fn write_late(
         &self,
         connection: &impl Connection,
@@ -275,22 +260,8 @@ impl InputGuard {
             Operation::Strong(request) => (&request.key, QuorumSettings::default()),
             _ => unreachable!("no other operation writes"),
         };
-        let read = match &operation {
-            // A typed update has just read its rows, unless it is blind.
-            Operation::Put(put)
-                if let NewValue::Typed(change) = &put.value
-                    && let Some(seen) =
-                        change.seen.as_ref().filter(|seen| seen.generation.is_some()) =>
-            {
-                GetResponse {
-                    state: seen.state.clone(),
-                    round: CollectRound(seen.round),
-                    generation: seen.generation,
-                    ..GetResponse::unwritten()
-                }
-            }
-            _ => self.read(connection, key, quorum, timeout).await?,
-        };
+        // A typed update has read its rows too, but a large one did so seconds ago.
+        let read = self.read(connection, key, quorum, timeout).await?;
         let elapsed = connection.instant().since(started.at);
         let timeout = if self.is_patient { timeout } else { timeout.saturating_sub(elapsed) };
         self.write_checked(connection, operation, &read, timeout).await

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bytes::BytesMut;
 use futures_util::FutureExt;
 use rustix::io::ioctl_fionread;
 use stator_core::time::Instant;
@@ -27,8 +28,9 @@ const HOLD_TIME: Duration = Duration::from_millis(250);
 const ACTIVE_TIME: Duration = Duration::from_millis(1500);
 /// The longest pause between two retransmissions of TCP.
 const MAX_RETRANSMISSION_DELAY: Duration = Duration::from_mins(2);
-/// Behind this many bytes, a close may not fit into the socket's window.
-const FULL_WINDOW_BYTES: usize = 32 * 1024;
+/// Held input is read ahead, since the close can't pass it. A client's send buffer holds less than this.
+const MAX_HELD_BYTES: usize = 6 << 20;
+const HELD_READ_BYTES: usize = 64 * 1024;
 
 /// A client's socket, or its read half, below any encryption.
 #[derive(Debug)]
@@ -40,6 +42,8 @@ pub(crate) struct TrackedSocket<S = TcpStream> {
     /// The number of outages that can no longer have delayed any input.
     outages: u64,
     hold: Option<Pin<Box<Sleep>>>,
+    /// The input that was read during the hold.
+    held: BytesMut,
 }
 
 impl<S: AsRef<TcpStream>> TrackedSocket<S> {
@@ -50,6 +54,7 @@ impl<S: AsRef<TcpStream>> TrackedSocket<S> {
             read_at: input.now(),
             outages: input.freezes.outage_count(),
             hold: None,
+            held: BytesMut::new(),
             input: Arc::new(input),
         }
     }
@@ -91,7 +96,7 @@ impl<S: AsRef<TcpStream>> TrackedSocket<S> {
     /// Holds back the first input after an outage, and marks it as old if its client has left.
     #[cold]
     fn poll_outage(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.hold.is_none() {
+        if self.hold.is_none() && self.held.is_empty() {
             self.check_queue();
             ready!(self.tcp().poll_peek(context, &mut ReadBuf::new(&mut [0])))?;
             let now = self.input.now();
@@ -102,17 +107,34 @@ impl<S: AsRef<TcpStream>> TrackedSocket<S> {
                 return Poll::Ready(Ok(()));
             }
         }
+        while self.held.len() < MAX_HELD_BYTES
+            && self.stream.as_ref().poll_read_ready(context)?.is_ready()
+        {
+            self.held.reserve(HELD_READ_BYTES);
+            match self.stream.as_ref().try_read_buf(&mut self.held) {
+                Ok(0) => break,
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
+                    return Poll::Ready(Err(error));
+                }
+                _ => {}
+            }
+        }
         let hold = self.hold.get_or_insert_with(|| Box::pin(sleep(HOLD_TIME)));
         ready!(hold.poll_unpin(context));
         self.hold = None;
         self.outages = self.input.freezes.outage_count();
         if self.is_closed_by_client() {
-            let now = self.input.now();
-            self.input.age().on_timeout(now);
-        } else if self.unread_bytes() >= FULL_WINDOW_BYTES {
-            self.input.age().on_delay(self.read_at);
+            self.input.expire();
         }
         Poll::Ready(Ok(()))
+    }
+
+    #[cold]
+    fn release_held(&mut self, buffer: &mut ReadBuf<'_>) {
+        buffer.put_slice(&self.held.split_to(self.held.len().min(buffer.remaining())));
+        if self.held.is_empty() {
+            self.held = BytesMut::new();
+        }
     }
 
     fn check_queue(&self) {
@@ -120,8 +142,8 @@ impl<S: AsRef<TcpStream>> TrackedSocket<S> {
     }
 
     /// Asks the kernel directly, since the runtime may not have polled the socket since a freeze.
-    fn unread_bytes(&self) -> usize {
-        ioctl_fionread(self.tcp()).map_or(usize::MAX, |bytes| bytes as usize)
+    pub(crate) fn unread_bytes(&self) -> usize {
+        ioctl_fionread(self.tcp()).map_or(usize::MAX, |bytes| bytes as usize + self.held.len())
     }
 }
 
@@ -136,7 +158,12 @@ impl<S: AsRef<TcpStream> + AsyncRead + Unpin> AsyncRead for TrackedSocket<S> {
         if self.outages != self.input.freezes.outage_count() {
             ready!(self.poll_outage(context))?;
         }
-        let result = Pin::new(&mut self.stream).poll_read(context, buffer);
+        let result = if self.held.is_empty() {
+            Pin::new(&mut self.stream).poll_read(context, buffer)
+        } else {
+            self.release_held(buffer);
+            Poll::Ready(Ok(()))
+        };
         let bytes = buffer.filled().len() - len_before;
         if bytes > 0 {
             self.read_at = self.input.now();

@@ -556,14 +556,26 @@ impl Connection {
             response = self.batch.next() => return Ok(response),
             () = sleep_until(last_activity + MAX_FLUSH_DELAY) => {}
         }
-        // Commands that are still buffered run, as in Redis, and so does the rest of a transaction. A broken
-        // connection fails again at the next write.
-        let _ = self.stream.try_write(&mut self.write_buf);
-        let may_stop = self.has_started_all && self.read_buf.is_empty();
+        // Commands that are still buffered run, as in Redis, and so does the rest of a transaction. But a client
+        // that has given up may be writing elsewhere. A broken connection fails again at the next write.
+        if self.stream.try_write(&mut self.write_buf).is_err()
+            && self.departure.has_given_up(&self.stream)
+        {
+            self.executor.input.expire();
+        }
+        if !(self.has_started_all && self.read_buf.is_empty()) {
+            tokio::select! {
+                biased;
+                response = self.batch.next() => return Ok(response),
+                () = self.departure.wait_for_give_up(&mut self.stream) => {}
+            }
+            self.executor.input.expire();
+            return Ok(self.batch.next().await);
+        }
         tokio::select! {
             biased;
             response = self.batch.next() => return Ok(response),
-            () = self.departure.wait(&mut self.stream, self.api.config.request_timeout), if may_stop => {}
+            () = self.departure.wait(&mut self.stream, self.api.config.request_timeout) => {}
         }
         self.batch = Batch::default();
         self.close_with_error(Failure::Indeterminate(departure::STOPPED.to_owned())).await?;

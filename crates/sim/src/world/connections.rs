@@ -182,7 +182,9 @@ impl World {
         };
         if !self.clocks_are_right() {
             let keys = &mut self.history.pipelined[attempt.first_key..][..KEYS_PER_PIPELINE];
-            keys.iter_mut().for_each(|key| key.had_wrong_clocks = true);
+            for key in keys {
+                key.had_wrong_clocks = true;
+            }
         }
         let has_ended = attempt.progress.has_ended.get();
         let has_timed_out = self.now.since(attempt.progress.replied_at.get()) > CLIENT_TIMEOUT;

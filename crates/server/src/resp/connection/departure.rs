@@ -21,6 +21,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 pub(super) struct Departure {
     has_writes: bool,
     is_half_closed: bool,
+    /// Whether the client closed its side before any timeout could have passed, as one does that wants no replies.
+    is_closed_early: bool,
 }
 
 impl Departure {
@@ -35,8 +37,28 @@ impl Departure {
 
     /// Call this as soon as the client's side may have closed.
     pub(super) fn observe(&mut self, stream: &Stream) {
-        self.is_half_closed |=
-            stream.is_closed_by_client() && stream.last_activity().elapsed() < HALF_CLOSE_TIME;
+        if stream.is_closed_by_client() {
+            self.is_half_closed |= stream.last_activity().elapsed() < HALF_CLOSE_TIME;
+            self.is_closed_early |= !stream.is_long_busy();
+        }
+    }
+
+    /// Whether a client that no longer accepts replies has waited for them first.
+    pub(super) fn has_given_up(&mut self, stream: &Stream) -> bool {
+        self.is_closed_early |= !stream.is_long_busy();
+        !self.is_closed_early
+    }
+
+    /// Resolves once the client has closed its side after waiting in vain, even if commands are still buffered.
+    pub(super) async fn wait_for_give_up(&mut self, stream: &mut Stream) {
+        self.observe(stream);
+        while !stream.is_closed_by_client() {
+            sleep(POLL_INTERVAL).await;
+            self.observe(stream);
+        }
+        if self.is_half_closed || !self.has_given_up(stream) {
+            std::future::pending::<()>().await;
+        }
     }
 
     /// Resolves once the commands in flight should stop. Writes still get their `timeout`, as they would if the

@@ -11,6 +11,7 @@ use bytes::{Buf, BytesMut};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
 use socket2::{SockRef, TcpKeepalive};
+use stator_core::time;
 use stator_db::input::Reading;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
@@ -74,6 +75,8 @@ pub(super) struct Stream {
     /// Bytes transferred since [`Self::take_traffic`] last reset the count.
     traffic: usize,
     request_timeout: Duration,
+    /// When the connection last stopped being idle, by the clock of its input.
+    woke_at: time::Instant,
     /// Whether the commands of a transaction are being executed. Their replies are parts of one, which the client is
     /// still waiting for.
     pub(super) is_mid_transaction: bool,
@@ -152,6 +155,7 @@ impl Stream {
         let _ = SockRef::from(stream.tcp()).set_tcp_keepalive(&KEEPALIVE);
         let (now, timeouts) = (Instant::now(), Timeouts::new(closing.clone()));
         Self {
+            woke_at: stream.input().now(),
             stream,
             limits,
             closing,
@@ -244,6 +248,7 @@ impl Stream {
         };
         self.stream.input().age().set_reading(reading);
         let last_activity = self.last_activity;
+        let mut has_waited = false;
         let read = {
             let Self { stream, closing, timeouts, stall_tracker, .. } = self;
             let mut evicted = pin!(stall_tracker.evicted());
@@ -251,6 +256,7 @@ impl Stream {
                 if let Poll::Ready(read) = pin!(stream.read_buf(buffer)).poll(context) {
                     return Poll::Ready(read);
                 }
+                has_waited = true;
                 let is_covered =
                     closing.has_changed().is_ok() && timeouts.is_registered(context, limit);
                 if !is_covered
@@ -263,17 +269,26 @@ impl Stream {
             read.await?
         };
         // With TLS, the bytes may be from an earlier read of the socket.
-        self.stop_waiting();
+        let now = self.stop_waiting();
+        if has_waited && mode != ReadMode::MidCommand {
+            self.woke_at = now;
+        }
         self.mark_busy();
         self.record_traffic(read, self.busy_since);
         Ok(read)
     }
 
-    /// Records that the node no longer waits for the client.
-    pub(super) fn stop_waiting(&self) {
+    /// Whether the node has worked for the client for longer than the request timeout, without catching up.
+    pub(super) fn is_long_busy(&self) -> bool {
+        self.stream.input().now().since(self.woke_at) > self.request_timeout
+    }
+
+    /// Records that the node no longer waits for the client, and returns the time.
+    pub(super) fn stop_waiting(&self) -> time::Instant {
         let input = self.stream.input();
         let now = input.now();
         input.age().pause(now);
+        now
     }
 
     fn on_contact(&self) {

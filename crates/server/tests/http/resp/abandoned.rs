@@ -67,7 +67,7 @@ async fn writes_behind_a_timeout_are_refused() {
         conn.send(format!("{first}\r\n{sets}{rest}").as_bytes()).await;
         conn.reply().await.expect("it times out");
         for expected in
-            ["-REFUSED "; 2002].into_iter().chain(["+OK", "+QUEUED", "-REFUSED ", "nil"])
+            std::iter::repeat_n("-REFUSED ", 2002).chain(["+OK", "+QUEUED", "-REFUSED ", "nil"])
         {
             let reply = conn.reply().await.expect("the API answers");
             assert!(reply.contains(expected), "{reply}");
@@ -129,6 +129,7 @@ async fn input_that_comes_with_its_close_after_an_outage_is_refused() {
     }
     config.freezes.advance(FREEZE);
     config.freezes.record_outage();
+    assert_eq!(idle.call(&format!("SET large {}", "v".repeat(40_000))).await, "+OK");
     assert_eq!(idle.call("SET k new").await, "+OK");
     gone.send(b"SET k old\r\n").await;
     gone.stream.shutdown().await.expect("it is open");
@@ -225,6 +226,29 @@ async fn slow_pipeline_runs_although_its_replies_fail() {
         node.gate.release(1);
         node.gate.wait_for_started(started).await;
     }
+}
+
+#[tokio::test]
+async fn pipeline_stops_writing_when_its_client_gives_up() {
+    let config = RespConfig::default();
+    let node = memory_node().gated(|operation| !operation.is_write());
+    let api = Api::with_config(node.clone(), config.clone(), ConnectionLimits::default()).await;
+    let mut leaving = api.connect().await;
+    leaving.send(format!("{}SET a old\r\nGET a\r\n", "GETDEL a\r\n".repeat(8)).as_bytes()).await;
+    // Each reply comes within the timeout, but the client allows only that long for all of them.
+    for started in 1..=3 {
+        node.gate.wait_for_started(started).await;
+        config.freezes.advance(Duration::from_secs(1));
+        node.gate.release(1);
+        assert_eq!(leaving.reply().await.as_deref(), Some("nil"));
+    }
+    drop(leaving);
+    for started in 4..=8 {
+        node.gate.wait_for_started(started).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        node.gate.release(1);
+    }
+    assert_eq!(node.gate.wait_for_started(9).await[8], "get a");
 }
 
 #[tokio::test]

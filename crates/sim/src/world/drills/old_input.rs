@@ -28,6 +28,7 @@ fn text(result: Result<Reply, Failure>) -> String {
         Ok(Reply::Bulk(value)) => String::from_utf8_lossy(&value).into_owned(),
         Ok(Reply::Simple(text)) => text.to_owned(),
         Ok(Reply::Integer(number)) => number.to_string(),
+        Ok(Reply::Score(score)) => score.to_string(),
         Ok(Reply::Null) => "nil".to_owned(),
         Err(Failure::Refused(_)) => "refused".to_owned(),
         Err(Failure::Indeterminate(_)) => "indeterminate".to_owned(),
@@ -86,9 +87,22 @@ fn late_puts_and_deletes_yield_to_newer_values() {
 }
 
 #[test]
+fn late_members_yield_to_newer_ones() {
+    run_drill(3, 1, |drill| {
+        drill.run_pipeline(0, pipeline(0, &["HSET h f first g first", "ZADD z 1 m 1 n"]));
+        let old = ["HSET h f old e old", "ZADD z 2 m", "ZADD z 2 n"];
+        let later = ["HSET h f new", "ZADD z 3 m", "ZINCRBY z 5 n"];
+        assert_eq!(drill.overtake(0, &old, &later), ["1", "0", "refused"]);
+        let reads =
+            pipeline(0, &["HGET h f", "HGET h g", "HGET h e", "ZCOUNT z 3 3", "ZCOUNT z 6 6"]);
+        assert_eq!(drill.run_pipeline(2, reads), ["new", "first", "old", "1", "1"]);
+    });
+}
+
+#[test]
 fn late_write_that_cannot_precede_a_newer_one_is_refused() {
     run_drill(3, 1, |drill| {
-        let old = ["HSET h f old", "DEL h", "GETDEL s", "SET n 0", "INCR n", "HSET h g old"];
+        let old = ["HDEL h f", "DEL h", "GETDEL s", "SET n 0", "INCR n", "HSET h g old"];
         let replies = drill.overtake(0, &old, &["HSET h f new", "SET s new", "INCR n"]);
         assert_eq!(replies, ["refused", "refused", "refused", "refused", "2", "1"]);
         let reads = pipeline(0, &["HGET h f", "GET s"]);
@@ -139,5 +153,22 @@ fn late_put_loses_to_newer_value_beyond_a_split() {
         assert_eq!(drill.overtake(0, &["SET a old"], &["SET a new"]), ["OK"]);
         drill.wait(120);
         assert_eq!(drill.run_pipeline(0, pipeline(0, &["GET a"])), ["new"]);
+    });
+}
+
+#[test]
+fn late_put_loses_to_a_delete_whose_tombstone_was_collected() {
+    run_drill(3, 1, |drill| {
+        let old = [&["GET other"; 150][..], &["SET a old", "SET b old"]].concat();
+        assert_eq!(drill.overtake(0, &old, &["SET a new", "DEL a"])[150..], ["OK"; 2]);
+        assert!(drill.world.history.collections.dropped > 0);
+        assert_eq!(drill.run_pipeline(2, pipeline(0, &["GET a", "GET b"])), ["nil", "old"]);
+    });
+}
+
+#[test]
+fn late_increment_and_expiry_run_beside_newer_increments() {
+    run_drill(3, 1, |drill| {
+        assert_eq!(drill.overtake(0, &["INCR n", "EXPIRE n 100"], &["INCR n"]), ["2", "1"]);
     });
 }

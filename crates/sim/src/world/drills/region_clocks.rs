@@ -154,8 +154,7 @@ fn corrected_system_clock_protects_a_value() {
 
 #[test]
 fn one_clock_or_half_of_a_region_confirms_nothing() {
-    let cases: [(&[usize], &[(usize, i64)]); 2] =
-        [(&[1, 3], &[(0, 2)]), (&[4, 3], &[(0, 2), (1, 2)])];
+    let cases = [(&[1, 3], &[(0, 2)][..]), (&[4, 3], &[(0, 2), (1, 2)][..])];
     for (sizes, clocks) in cases {
         run_regions(sizes, |drill| {
             let live = counter(drill, "live", 3_600);
