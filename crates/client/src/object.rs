@@ -1,7 +1,5 @@
 //! Single-object get, put and delete (section 4.1 of the paper), with typed responses.
 
-mod update;
-
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -13,7 +11,6 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use serde::{Deserialize, Serialize};
 use stator_core::quorum::{QuorumMode, QuorumOptions};
 
-pub(crate) use self::update::Current;
 use crate::error::ClientError;
 use crate::outcome::Effect;
 use crate::path::{Query, direct_path};
@@ -202,7 +199,7 @@ impl Client {
         self.parse_fetched(self.send_get(name, options).await?)
     }
 
-    async fn send_get(
+    pub(crate) async fn send_get(
         &self,
         name: ObjectName<'_>,
         options: &RequestOptions,
@@ -212,7 +209,7 @@ impl Client {
         self.send_checked(call).await
     }
 
-    fn parse_fetched(&self, response: Response<Bytes>) -> Result<Fetched, ClientError> {
+    pub(crate) fn parse_fetched(&self, response: Response<Bytes>) -> Result<Fetched, ClientError> {
         match response.status() {
             StatusCode::OK => Ok(Fetched::Object(Object {
                 head: parse_head(response.headers()),
@@ -491,7 +488,7 @@ pub(crate) fn header_value(label: &str, text: &str) -> Result<HeaderValue, Clien
         .map_err(|_| ClientError::Invalid(format!("{label} {text:?} is not allowed in a header")))
 }
 
-fn header_text(headers: &HeaderMap, name: &HeaderName) -> Option<String> {
+pub(crate) fn header_text(headers: &HeaderMap, name: &HeaderName) -> Option<String> {
     Some(String::from_utf8_lossy(headers.get(name)?.as_bytes()).into_owned())
 }
 

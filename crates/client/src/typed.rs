@@ -4,6 +4,7 @@
 //! Only the application knows how to combine them (section 4.4 of the paper). Once it implements [`Merge`],
 //! reads return a single value.
 
+mod expiry;
 mod finite;
 
 use std::fmt;
@@ -16,11 +17,10 @@ use serde::de::DeserializeOwned;
 use stator_core::types::Kind;
 use stator_db::json::MEDIA_TYPE;
 
+use self::expiry::Current;
 use crate::error::ClientError;
 use crate::human::clamp_duration;
-use crate::object::{
-    Change, Context, Current, Fetched, NewObject, ObjectName, RequestOptions, Written,
-};
+use crate::object::{Change, Context, Fetched, NewObject, ObjectName, RequestOptions, Written};
 use crate::path::object_path;
 use crate::retry::{backoff, jitter};
 use crate::ring::RingClient;

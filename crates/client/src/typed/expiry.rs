@@ -1,4 +1,4 @@
-//! The requests of a read-modify-write that the native protocol can't express.
+//! The requests of an update that keeps the expiry, which the native protocol can't express.
 
 use std::time::SystemTime;
 
@@ -6,8 +6,10 @@ use bytes::Bytes;
 use http::{HeaderName, Response, StatusCode};
 use serde::Deserialize;
 
-use super::{Context, Fetched, NewObject, ObjectName, RequestOptions, Written, header_text};
 use crate::error::ClientError;
+use crate::object::{
+    Context, Fetched, NewObject, ObjectName, RequestOptions, Written, header_text,
+};
 use crate::outcome::Effect;
 use crate::stored_object::{Expiry, StoredValue};
 use crate::transport::Client;
@@ -15,9 +17,9 @@ use crate::transport::Client;
 const EXPIRES: HeaderName = HeaderName::from_static("stator-expires");
 
 /// The result of a get, with the expiry that a replacement inherits.
-pub(crate) struct Current {
-    pub(crate) fetched: Fetched,
-    pub(crate) expiry: Expiry,
+pub(super) struct Current {
+    pub(super) fetched: Fetched,
+    pub(super) expiry: Expiry,
 }
 
 #[derive(Deserialize)]
@@ -33,7 +35,7 @@ struct SiblingExpiry {
 }
 
 impl Client {
-    pub(crate) async fn get_with_expiry(
+    pub(super) async fn get_with_expiry(
         &self,
         name: ObjectName<'_>,
         options: &RequestOptions,
@@ -44,7 +46,7 @@ impl Client {
         Ok(Current { fetched: self.parse_fetched(response)?, expiry })
     }
 
-    pub(crate) async fn put_with_expiry(
+    pub(super) async fn put_with_expiry(
         &self,
         name: ObjectName<'_>,
         object: NewObject,
