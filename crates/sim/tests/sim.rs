@@ -86,9 +86,10 @@ fn typed_objects_match_model() {
 
 /// If a condition compares only the version, seed 1 loses an `EXPIRE` that races with an `HSET`. If `INCR`
 /// does not read first, seed 5 loses an increment and seed 7 revives an expired counter.
+/// If replicas forget the tombstones that they have collected, a late put of seed 21 brings a deleted key back.
 #[test]
 fn redis_commands_match_model_under_faults() {
-    for seed in [1, 5, 7] {
+    for seed in [1, 5, 7, 21] {
         let sweep = Sweep { seeds: seed..seed + 1, minutes: 1, nodes: None, life: Life::Commands };
         sweep.run(|report| assert_eq!(report.violations, [], "seed {seed}"));
     }

@@ -17,7 +17,7 @@ use stator_core::ring::view::View;
 use stator_core::strong::{Condition, Refusal, Work};
 use stator_core::time::{Instant, MAX_CLOCK_SKEW, Now, Stamp, WallTime};
 use stator_core::token::Token;
-use stator_core::types::Change;
+use stator_core::types::{Change, Head};
 
 use super::InputAge;
 use super::conflict::{Cutoffs, Effect, Verdict};
@@ -261,6 +261,13 @@ impl InputGuard {
             _ => unreachable!("no other operation writes"),
         };
         // A typed update has read its rows too, but a large one did so seconds ago.
+        if let Some(floor) = floor_of_insertion(&operation) {
+            let head = self.read(connection, &key.head(), quorum, timeout).await?;
+            // The member would bring back a collection that was deleted since the update wrote its head.
+            if Head::from_state(&head.state).floor > floor {
+                return Err(RequestError::Expired);
+            }
+        }
         let read = self.read(connection, key, quorum, timeout).await?;
         let elapsed = connection.instant().since(started.at);
         let timeout = if self.is_patient { timeout } else { timeout.saturating_sub(elapsed) };
@@ -354,6 +361,13 @@ fn cutoffs(connection: &impl Connection, key: &ObjectKey) -> Cutoffs {
         arrived: cutoff(connection, wait.read_at.after(UNRECORDED_TIME)),
         now: cutoff(connection, connection.instant()),
     }
+}
+
+/// For a write that adds a member, the floor of its collection when the update began.
+fn floor_of_insertion(operation: &Operation) -> Option<Stamp> {
+    let Operation::Put(put) = operation else { return None };
+    let NewValue::Typed(change) = &put.value else { return None };
+    change.head_stamps.filter(|_| change.bytes() > 0).map(|(floor, _)| floor)
 }
 
 /// Restricts a write to the state that was read, since others may write the row before it is minted. Returns whether

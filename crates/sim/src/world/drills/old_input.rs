@@ -172,3 +172,20 @@ fn late_increment_and_expiry_run_beside_newer_increments() {
         assert_eq!(drill.overtake(0, &["INCR n", "EXPIRE n 100"], &["INCR n"]), ["2", "1"]);
     });
 }
+
+#[test]
+fn large_late_update_notices_writes_that_follow_its_reads() {
+    let fields: Vec<_> = (1000..3000).map(|number| format!("f{number} old")).collect();
+    let large = format!("HSET h {}", fields.join(" "));
+    run_drill(3, 1, |drill| {
+        drill.world.network.zone_delay = Duration::from_millis(50);
+        for (database, later, expected) in [(0, "HSET h f2999 new", "new"), (1, "DEL h", "nil")] {
+            let progress = drill.world.send_pipeline(0, late_transaction(database, &[&large]));
+            while drill.run_pipeline(1, pipeline(database, &["HGET h f1000"])) == ["nil"] {}
+            drill.run_pipeline(1, pipeline(database, &[later]));
+            assert_eq!(progress.results.borrow().len(), 7, "the update is still running");
+            drill.world.finish_tasks();
+            assert_eq!(drill.run_pipeline(2, pipeline(database, &["HGET h f2999"])), [expected]);
+        }
+    });
+}
