@@ -13,12 +13,14 @@ use stator_core::admission::{
     AdmissionLimits, AdmissionQueue, Class, Completion, Cost, Origin, Permit, UserId, Verdict,
 };
 use stator_core::time::{Deadline, Instant};
+use stator_db::input::Step;
 
 use crate::rng::Rng;
 
 const SEEDS: u64 = 12;
 const TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_REQUESTS: usize = 4096;
+const WRITE: Cost = Cost::Write { bytes: 100 };
 
 /// Speeds are in operations per second.
 #[derive(Clone, Copy, Debug)]
@@ -57,6 +59,8 @@ enum Outcome {
 struct Request {
     source: usize,
     sent_ms: u64,
+    /// A pipelined write that misses its turn is checked, and then sent again (rule 2).
+    step: Step,
     ended: Option<(u64, Outcome)>,
 }
 
@@ -99,15 +103,14 @@ impl Run {
                 };
                 for _ in 0..count {
                     let (id, origin) = (run.0.len(), Origin { user: UserId(*user), class: *class });
-                    run.0.push(Request { source, sent_ms: millis, ended: None });
+                    run.0.push(Request {
+                        source,
+                        sent_ms: millis,
+                        step: Step::Request,
+                        ended: None,
+                    });
                     open[source] += 1;
-                    let result = queue.push(
-                        now,
-                        origin,
-                        Cost::Write { bytes: 100 },
-                        Deadline::after(now, TIMEOUT),
-                        id,
-                    );
+                    let result = queue.push(now, origin, WRITE, Deadline::after(now, TIMEOUT), id);
                     ended.extend(result.err().map(|_| (id, Outcome::Refused)));
                 }
             }
@@ -147,6 +150,23 @@ impl Run {
             }
             for (id, outcome) in ended {
                 let request = &mut run.0[id];
+                let (user, class, _) = sources[request.source];
+                let next = match (request.step, outcome) {
+                    (Step::Request, Outcome::Refused) if class == Class::Pipelined => {
+                        Some((Step::Check, class, Cost::Read))
+                    }
+                    (Step::Check, Outcome::Served) => {
+                        Some((Step::LateWrite, Class::Continuation, WRITE))
+                    }
+                    _ => None,
+                };
+                if let Some((step, class, cost)) = next {
+                    request.step = step;
+                    let origin = Origin { user: UserId(user), class };
+                    let result = queue.push(now, origin, cost, Deadline::after(now, TIMEOUT), id);
+                    result.expect("these classes are never shed");
+                    continue;
+                }
                 assert!(request.ended.replace((millis, outcome)).is_none(), "a request ends once");
                 open[request.source] -= 1;
             }

@@ -150,7 +150,7 @@ fn concurrency_falls_only_for_latency_that_load_causes() {
 fn each_class_waits_for_its_own_time() {
     let mut rig = Rig::new(1);
     for class in [Class::Interactive, Class::Pipelined, Class::Continuation, Class::Interactive] {
-        rig.push(0, class, SMALL, 1);
+        rig.push(0, class, Cost::Read, 1);
     }
     rig.wait(1_400);
     assert_eq!(rig.refusals, []);
