@@ -2,7 +2,7 @@
 //! Violations are reported under `bounds`.
 //!
 //! A replica that has lost a partition or an object becomes readable again after an exchange with all other
-//! owners. By then it has everything that they had on disk at the time of the loss. Before the exchange, it
+//! owners, or with those of its region and half of all. By then it has everything that they had on disk at the time of the loss. Before the exchange, it
 //! waits out the longest request deadline: it may have acknowledged a write that no other node has yet, and
 //! the coordinator may still be collecting responses.
 
@@ -48,10 +48,19 @@ impl World {
             let others = owners.iter().filter(|&&owner| owner != self.layout.nodes[node]);
             let mut peer_writes = BitSet::default();
             let others = others.map(|&owner| self.layout.index_of(owner));
+            // A refill may leave out owners in other regions, as long as it reads half of all (rule 32).
+            let max_unread = (owners.len() / 2).saturating_sub(1);
+            let mut distant_copies = BTreeMap::<usize, usize>::new();
             for index in others.filter(|index| !self.victims.contains(index)) {
                 let disk = &self.nodes[index].disk;
-                if let Some(state) = durable_object(disk, &history.name) {
-                    peer_writes.union_with(&covered_writes(history, &state));
+                let Some(state) = durable_object(disk, &history.name) else { continue };
+                let is_local = self.layout.sites.get(index) == self.layout.sites.get(node);
+                for write in covered_writes(history, &state).iter() {
+                    let copies = distant_copies.entry(write).or_default();
+                    *copies += usize::from(!is_local);
+                    if is_local || *copies > max_unread {
+                        peer_writes.insert(write);
+                    }
                 }
             }
             loss.peer_writes.insert(key, peer_writes);
