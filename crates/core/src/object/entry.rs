@@ -84,6 +84,16 @@ impl Cell {
         matches!(self, Self::Cleared { .. })
     }
 
+    /// The marker that a member's removal leaves. It deletes nothing, and is collected like a tombstone. Its stamp
+    /// tells a late insertion that it has been overtaken (rule 2).
+    pub(crate) fn removal() -> Self {
+        Self::Cleared { up_to: Stamp::default(), steps: Vec::new() }
+    }
+
+    pub(crate) fn is_removal(&self) -> bool {
+        *self == Self::removal()
+    }
+
     /// The size of the client's payload, at least 1 for a value.
     pub fn bytes(&self) -> usize {
         match self {

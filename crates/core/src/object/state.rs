@@ -138,6 +138,11 @@ impl ObjectState {
         &self.entries
     }
 
+    /// The entries that affect a value, now or after a late update.
+    pub(crate) fn effective_entries(&self) -> impl Iterator<Item = &Entry> + Clone {
+        self.entries.iter().filter(|entry| !entry.cell.is_removal())
+    }
+
     /// Whether there is anything but tombstones, stripped values and markers.
     pub fn has_values(&self) -> bool {
         self.siblings.iter().any(Sibling::has_bytes)

@@ -257,7 +257,8 @@ pub enum Precedence {
     /// that they don't overwrite a concurrently written value.
     AboveSeen,
     /// Like [`Self::Newest`] until the clock passes this stamp, which the write gets from then on. Used once the
-    /// client may give up, so that the write loses to its later ones (rule 2).
+    /// client may give up, so that the write loses to its later ones (rule 2). A member's write keeps its usual
+    /// stamp, and only loses to a later removal that was collected.
     AtMost(Stamp),
 }
 

@@ -259,9 +259,8 @@ impl Replica {
                 if key.is_member() {
                     // The head may be collectable now that this member is gone.
                     self.collector.mark(&key.head(), Extent::Row, wall);
-                } else {
-                    self.recent_deletes.record(key.token(), state.newest_stamp(), wall);
                 }
+                self.recent_deletes.record(key.token(), state.newest_stamp(), wall);
                 continue;
             }
             let (state, floor) = (state.pruned(live), self.members(store).floor_of(&key));

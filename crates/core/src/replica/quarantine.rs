@@ -107,7 +107,8 @@ impl Quarantine {
     /// Records a write to an object, if it is quarantined.
     pub(super) fn on_write(&mut self, store_key: &StoreKey, state: &ObjectState) {
         if let Some(entry) = self.objects.get_mut(store_key) {
-            (entry.is_written, entry.is_replaced) = (true, state.entries().is_empty());
+            entry.is_written = true;
+            entry.is_replaced = is_replacement(state);
             entry.reread = None;
         }
     }
@@ -153,7 +154,7 @@ impl Quarantine {
             let mut entry = QuarantineEntry::new(partition, name);
             if let Some(encoded) = readable_state(&store_key, store) {
                 entry.is_written = true;
-                entry.is_replaced = encoded.decode().is_ok_and(|state| state.entries().is_empty());
+                entry.is_replaced = encoded.decode().is_ok_and(|state| is_replacement(&state));
             }
             self.objects.insert(store_key, entry);
         }
@@ -456,6 +457,11 @@ pub fn drop_lost_objects(
         dropped.push(description);
     }
     Ok(dropped)
+}
+
+/// Whether a written state is complete without the damaged one.
+fn is_replacement(state: &ObjectState) -> bool {
+    state.effective_entries().next().is_none()
 }
 
 fn describe(store_key: &StoreKey, name: Option<&ObjectKey>) -> String {

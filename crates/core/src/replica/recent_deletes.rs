@@ -1,4 +1,4 @@
-//! Remembers the tombstones that a shard has just collected (rule 2).
+//! Remembers the tombstones and removed members that a shard has just collected (rule 2).
 //!
 //! For example, a client gives up on a slow transaction, and deletes one of its keys through another node. A round
 //! collects the tombstone before the transaction reaches that key. Its put must still lose to the delete.

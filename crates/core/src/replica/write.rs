@@ -253,7 +253,10 @@ impl Replica {
         if let Precedence::AtMost(stamp) = write.precedence
             && self.recent_deletes.outrank(write.key.token(), stamp, wall)
         {
-            write.value = NewValue::Tombstone;
+            match &mut write.value {
+                NewValue::Typed(change) => change.edits.clear(),
+                value => *value = NewValue::Tombstone,
+            }
         }
         let (key, partition) = (write.key, write.partition);
         let is_plain = !matches!(write.value, NewValue::Typed(_));

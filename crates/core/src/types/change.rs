@@ -120,6 +120,10 @@ impl Change {
         self.edits.is_empty() && self.seen.is_some() && self.head_stamps.is_none()
     }
 
+    pub fn removes_member(&self) -> bool {
+        self.head_stamps.is_some() && matches!(self.edits[..], [Edit::Clear(None) | Edit::Trim(_)])
+    }
+
     /// Whether the change may replace a head's value, and so must first remove an expired one.
     fn updates_head(&self) -> bool {
         self.head_stamps.is_none() && !matches!(self.edits[..], [Edit::ConfirmHead(..)])
@@ -313,6 +317,9 @@ impl Change {
             };
             // Without a quorum read, the error may only mean that this replica is stale.
             result.map_err(|error| if self.seen.is_none() { TypeError::Unsure } else { error })?;
+        }
+        if self.removes_member() {
+            editor.date_removal();
         }
         let (entries, bytes) = size(state, wall);
         let is_full =

@@ -16,7 +16,7 @@ fn is_old(stamp: Stamp, wall: WallTime) -> bool {
 
 /// The time from which [`is_past_retention`] holds for a row.
 pub fn retention_end(state: &ObjectState) -> WallTime {
-    let newest = state.entries().iter().map(|entry| entry.stamp).max();
+    let newest = state.effective_entries().map(|entry| entry.stamp).max();
     newest.map_or_else(WallTime::default, |stamp| stamp.wall().after(DEDUP_RETENTION))
 }
 
@@ -37,7 +37,7 @@ pub fn without_deleted(state: &ObjectState, floor: Stamp) -> Option<ObjectState>
 
 /// Whether all entries are so old that no related update can still arrive.
 pub fn is_past_retention(state: &ObjectState, wall: WallTime) -> bool {
-    state.entries().iter().all(|entry| is_old(entry.stamp, wall))
+    state.effective_entries().all(|entry| is_old(entry.stamp, wall))
 }
 
 /// Folds a row's ended runs into one sum. Returns `None` if nothing changes. For a member row, `floor` is the

@@ -30,7 +30,7 @@ pub(crate) fn created_at(state: &ObjectState) -> Option<WallTime> {
     record.map(|(step, _)| WallTime::from_millis(step.sequence)).or_else(|| {
         let entries = state.entries();
         let is_new_counter = steps_in(entries).next().is_some()
-            && !entries.iter().any(|entry| entry.cell.is_marker());
+            && !state.effective_entries().any(|entry| entry.cell.is_marker());
         let registers = entries.iter().filter(|entry| matches!(entry.cell, Cell::Register(_)));
         registers.map(|entry| entry.stamp.wall()).max().filter(|_| is_new_counter)
     })

@@ -56,7 +56,7 @@ pub fn check_tallies(
 fn may_count_twice(state: &ObjectState, step: &CounterStep, since: WallTime) -> bool {
     let may_be_later = |stamp: Stamp| stamp.wall().after(MAX_SKEW) >= since;
     let registers = state.entries().iter().filter(|entry| matches!(entry.cell, Cell::Register(_)));
-    let markers = state.entries().iter().filter(|entry| entry.cell.is_marker());
+    let markers = state.effective_entries().filter(|entry| entry.cell.is_marker());
     let is_counting = runs::steps_in(state.entries()).any(|other| other.run == step.run);
     match last_sequence(state, step.run) {
         // A first increment is usually new. It can only repeat one from a backup if it is clearly older than

@@ -217,6 +217,8 @@ pub(super) struct OwnWrites {
     stamps: BTreeMap<Token, Stamp>,
     /// Every write up to this stamp counts as the connection's own.
     floor: Stamp,
+    /// So does every delete up to this stamp.
+    bulk_delete: Stamp,
 }
 
 impl OwnWrites {
@@ -229,13 +231,17 @@ impl OwnWrites {
         *newest = stamp.max(*newest);
         if self.stamps.len() > MAX_OWN_WRITES {
             let newest = std::mem::take(&mut self.stamps).into_values().max();
-            self.record_all(newest.unwrap_or(stamp));
+            self.floor = self.floor.max(newest.unwrap_or(stamp));
         }
     }
 
-    /// Records writes to more rows than can be remembered.
-    pub(super) fn record_all(&mut self, stamp: Stamp) {
-        self.floor = self.floor.max(stamp);
+    /// Records a delete of a flush, which has more rows than can be remembered.
+    pub(super) fn record_bulk_delete(&mut self, stamp: Stamp) {
+        self.bulk_delete = self.bulk_delete.max(stamp);
+    }
+
+    pub(super) const fn newest_bulk_delete(&self) -> Stamp {
+        self.bulk_delete
     }
 
     #[inline]
@@ -244,6 +250,7 @@ impl OwnWrites {
             self.stamps.clear();
         }
         self.floor = Stamp::default();
+        self.bulk_delete = Stamp::default();
     }
 }
 

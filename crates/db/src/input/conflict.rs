@@ -1,6 +1,6 @@
 //! Decides whether a late write would undo the writes that others have made to its row since it arrived.
 
-use stator_core::object::{Cell, ConflictRule, ObjectState};
+use stator_core::object::{Cell, ConflictRule, Content, Entry, ObjectState, Sibling};
 use stator_core::protocol::request::{NewValue, Operation, Precedence};
 use stator_core::strong::{self, Condition, Work};
 use stator_core::time::Stamp;
@@ -13,6 +13,10 @@ pub(super) enum Effect {
     Harmless,
     /// It merges with other additions, such as an increment.
     Adds,
+    /// Like [`Self::Adds`], for the member of a set. The result is the same as if a newer removal had followed it.
+    InsertsMember,
+    /// It removes a member, as a newer removal may have done already.
+    RemovesMember,
     /// It sets the expiry of a typed value, which applies to later additions too.
     Renews,
     /// A plain put or delete. The result is the same as if a newer plain write had followed it.
@@ -28,10 +32,34 @@ pub(super) enum Effect {
 pub(super) struct Cutoffs {
     /// Versions up to here are the connection's own, or precede the time at which its client may have left.
     pub(super) known: Stamp,
+    /// Like [`Self::known`], for tombstones and delete markers. It is higher after the connection's own flush.
+    pub(super) known_deletes: Stamp,
     /// Versions above this were certainly written after the late write had arrived.
     pub(super) arrived: Stamp,
     /// A higher stamp is from a wrong clock, and doesn't show when its version was written.
     pub(super) now: Stamp,
+    /// For a member's row, the floor of its collection.
+    pub(super) floor: Option<Stamp>,
+}
+
+impl Cutoffs {
+    fn is_newer_sibling(self, sibling: &Sibling) -> bool {
+        self.is_newer(sibling.stamp, sibling.content == Content::Tombstone)
+    }
+
+    fn is_newer_entry(self, entry: &Entry) -> bool {
+        !self.is_deleted(entry) && self.is_newer(entry.stamp, entry.cell.is_marker())
+    }
+
+    /// Whether a member was deleted with its collection, perhaps by the same transaction.
+    fn is_deleted(self, entry: &Entry) -> bool {
+        entry.cell.is_value() && Some(entry.since) <= self.floor
+    }
+
+    fn is_newer(self, stamp: Stamp, is_delete: bool) -> bool {
+        let known = if is_delete { self.known_deletes } else { self.known };
+        known < stamp && stamp <= self.now
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +104,8 @@ impl Effect {
         match change.edits[..] {
             [] | [Edit::ClearSeen | Edit::ConfirmHead(..)] => Self::Harmless,
             [Edit::Write(None, Cell::Expiry(_))] => Self::Renews,
+            [Edit::Write(None, Cell::Member)] => Self::InsertsMember,
+            _ if change.removes_member() => Self::RemovesMember,
             _ if change.edits.iter().all(adds) => Self::Adds,
             [Edit::Write(None, _)] | [Edit::Clear(None), Edit::Write(None, _)]
                 if change.head_stamps.is_some() =>
@@ -86,42 +116,47 @@ impl Effect {
         }
     }
 
+    /// Whether the write may count as made on arrival, and then undone by a member's removal.
+    pub(super) const fn yields_to_removal(self) -> bool {
+        matches!(self, Self::InsertsMember | Self::OverwritesMember)
+    }
+
     /// Judges a late write by its row's current state.
     pub(super) fn judge(self, state: &ObjectState, cutoffs: Cutoffs) -> Verdict {
-        let is_newer = |stamp: Stamp| cutoffs.known < stamp && stamp <= cutoffs.now;
-        let mut plain = state.siblings().iter().map(|sibling| sibling.stamp);
-        let has_newer_plain = plain.clone().any(is_newer);
-        let mut newer = state.entries().iter().filter(|entry| is_newer(entry.stamp)).peekable();
-        if !has_newer_plain && newer.peek().is_none() {
+        let newer_plain: Vec<_> =
+            state.siblings().iter().filter(|sibling| cutoffs.is_newer_sibling(sibling)).collect();
+        let newer: Vec<_> =
+            state.entries().iter().filter(|entry| cutoffs.is_newer_entry(entry)).collect();
+        if newer_plain.is_empty() && newer.is_empty() {
             return Verdict::Write;
         }
-        let follows_arrival = |stamp: Stamp| is_newer(stamp) && stamp > cutoffs.arrived;
-        let mut values = state.entries().iter().filter(|entry| !entry.cell.is_marker());
+        let all_newer_are = |is_allowed: fn(&Cell) -> bool| {
+            newer_plain.is_empty() && newer.iter().all(|entry| is_allowed(&entry.cell))
+        };
+        let has_later_plain = newer_plain.iter().any(|sibling| sibling.stamp > cutoffs.arrived);
+        let is_overwritten = has_later_plain
+            || newer.iter().any(|entry| !is_addition(&entry.cell) && entry.stamp > cutoffs.arrived);
+        let is_live = |entry: &&Entry| !entry.cell.is_marker() && !cutoffs.is_deleted(entry);
+        let mut values = state.entries().iter().filter(is_live);
         match self {
             Self::Harmless => Verdict::WriteBeside,
             Self::Adds
-                if !has_newer_plain
-                    && newer.all(|entry| {
-                        is_addition(&entry.cell) || matches!(entry.cell, Cell::Expiry(_))
-                    }) =>
+                if all_newer_are(|cell| is_addition(cell) || matches!(cell, Cell::Expiry(_))) =>
             {
                 Verdict::WriteBeside
             }
-            Self::Renews if !has_newer_plain && newer.all(|entry| is_addition(&entry.cell)) => {
+            Self::Renews | Self::InsertsMember if all_newer_are(is_addition) => {
                 Verdict::WriteBeside
             }
+            Self::RemovesMember if all_newer_are(Cell::is_marker) => Verdict::WriteBeside,
             // Other siblings or older members would outlive a delete that yields.
             Self::Overwrites
-                if plain.len() == 1 && plain.all(follows_arrival) && values.next().is_none() =>
+                if has_later_plain && state.siblings().len() == 1 && values.next().is_none() =>
             {
                 Verdict::Yield
             }
-            Self::OverwritesMember
-                if values.all(|entry| is_newer(entry.stamp))
-                    && (plain.any(follows_arrival)
-                        || newer.any(|entry| {
-                            !is_addition(&entry.cell) && follows_arrival(entry.stamp)
-                        })) =>
+            Self::InsertsMember | Self::OverwritesMember
+                if is_overwritten && values.all(|entry| cutoffs.is_newer_entry(entry)) =>
             {
                 Verdict::Yield
             }

@@ -213,7 +213,7 @@ impl InputGuard {
         let Some(row) = started.row.filter(|_| has_waited) else { return };
         let newest_possible = cutoff(connection, now);
         if self.is_bulk_delete.load(Ordering::Relaxed) {
-            return connection.age().own_writes.record_all(newest_possible);
+            return connection.age().own_writes.record_bulk_delete(newest_possible);
         }
         let stamp = written_stamp(response).filter(|stamp| *stamp > Stamp::default());
         let stamp = stamp.or(started.max_stamp).unwrap_or(newest_possible);
@@ -236,14 +236,23 @@ impl InputGuard {
         if connection.view().bucket(put.key.bucket()).fixed.conflicts == ConflictRule::Siblings {
             return None;
         }
+        Some(self.set_max_stamp(connection, put, seen))
+    }
+
+    fn set_max_stamp(
+        &self,
+        connection: &impl Connection,
+        put: &mut PutRequest,
+        seen: Stamp,
+    ) -> Stamp {
         let since = connection.age().wait().since;
         // A cutoff adds the skew again.
         let timeout = self.request_timeout.saturating_sub(MAX_CLOCK_SKEW);
         let timeout_end = cutoff(connection, since.after(timeout));
-        let Cutoffs { known, arrived, .. } = cutoffs(connection, &put.key);
-        let max_stamp = timeout_end.max(known).max(arrived).max(seen).next();
+        let Cutoffs { known_deletes, arrived, .. } = cutoffs(connection, &put.key);
+        let max_stamp = timeout_end.max(known_deletes).max(arrived).max(seen).next();
         put.precedence = Precedence::AtMost(max_stamp);
-        Some(max_stamp)
+        max_stamp
     }
 
     async fn write_late(
@@ -261,7 +270,9 @@ impl InputGuard {
             _ => unreachable!("no other operation writes"),
         };
         // A typed update has read its rows too, but a large one did so seconds ago.
-        if let Some(floor) = floor_of_insertion(&operation) {
+        if let Some((change, floor)) = member_change(&operation)
+            && change.bytes() > 0
+        {
             let head = self.read(connection, &key.head(), quorum, timeout).await?;
             // The member would bring back a collection that was deleted since the update wrote its head.
             if Head::from_state(&head.state).floor > floor {
@@ -316,7 +327,8 @@ impl InputGuard {
         let key = operation.key().expect("a write has a key");
         let view = connection.view();
         let effect = Effect::of(&operation, view.bucket(key.bucket()).fixed.conflicts);
-        match effect.judge(&read.state, cutoffs(connection, key)) {
+        let floor = member_change(&operation).map(|(_, floor)| floor);
+        match effect.judge(&read.state, Cutoffs { floor, ..cutoffs(connection, key) }) {
             Verdict::Write => {}
             Verdict::WriteBeside => {
                 // With a record of this write, the next one would overlook those of the others.
@@ -330,7 +342,13 @@ impl InputGuard {
             Verdict::Yield | Verdict::Refuse => return Err(RequestError::Expired),
         }
         let is_pinned = effect != Effect::Harmless && pin(&mut operation, read);
-        started.max_stamp = self.limit_stamp(connection, &mut operation, read.state.newest_stamp());
+        let seen = read.state.newest_stamp();
+        started.max_stamp = match &mut operation {
+            Operation::Put(put) if effect.yields_to_removal() => {
+                Some(self.set_max_stamp(connection, put, seen))
+            }
+            operation => self.limit_stamp(connection, operation, seen),
+        };
         match connection.send(Step::LateWrite, operation, timeout).await {
             Err(RequestError::Changed { .. }) if is_pinned => Err(RequestError::Expired),
             Ok(Response::Strong(response))
@@ -356,18 +374,22 @@ fn cutoff(connection: &impl Connection, instant: Instant) -> Stamp {
 fn cutoffs(connection: &impl Connection, key: &ObjectKey) -> Cutoffs {
     let wait = connection.age().wait();
     let own = connection.age().own_writes.newest(key.token());
+    let known = cutoff(connection, wait.since.after(UNRECORDED_TIME)).max(own);
+    let known_deletes = known.max(connection.age().own_writes.newest_bulk_delete());
     Cutoffs {
-        known: cutoff(connection, wait.since.after(UNRECORDED_TIME)).max(own),
+        known,
+        known_deletes,
         arrived: cutoff(connection, wait.read_at.after(UNRECORDED_TIME)),
         now: cutoff(connection, connection.instant()),
+        floor: None,
     }
 }
 
-/// For a write that adds a member, the floor of its collection when the update began.
-fn floor_of_insertion(operation: &Operation) -> Option<Stamp> {
+/// For a write of a member, its change, and the floor of its collection when the update began.
+fn member_change(operation: &Operation) -> Option<(&Change, Stamp)> {
     let Operation::Put(put) = operation else { return None };
     let NewValue::Typed(change) = &put.value else { return None };
-    change.head_stamps.filter(|_| change.bytes() > 0).map(|(floor, _)| floor)
+    change.head_stamps.map(|(floor, _)| (&**change, floor))
 }
 
 /// Restricts a write to the state that was read, since others may write the row before it is minted. Returns whether

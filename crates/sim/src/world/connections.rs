@@ -8,7 +8,7 @@ use std::time::Duration;
 use stator_core::time::Instant;
 use stator_db::Node;
 use stator_db::input::Connection;
-use stator_redis::{Client, CommandResult, Reply, database};
+use stator_redis::{Client, Command, CommandResult, Reply, database};
 
 use super::World;
 use super::commands::STRICT_DB;
@@ -58,10 +58,12 @@ impl Pipeline {
         }
         for line in &self.lines {
             node.sleep(self.delay).await;
-            let command_node = node.for_pipelined_command();
+            let arguments = split_args(line);
+            let command = Command::lookup(&arguments).expect("a pipeline has only known commands");
+            let command_node = node.for_pipelined_command(command);
             let db = command_node.db();
             let client = Client { db: &db, host: &PlainHost::default(), database: self.database };
-            let result = execute(client, &split_args(line)).await;
+            let result = client.execute(command, &arguments).await;
             progress.results.borrow_mut().push(result);
             if !self.is_transaction {
                 let now = Node::instant(&node);
@@ -95,6 +97,15 @@ impl KeyKind {
 
     fn get(self, key: &str) -> String {
         if self == Self::HashField { format!("HGET {key} field") } else { format!("GET {key}") }
+    }
+
+    /// The client's later write to the key with this index in its pipeline.
+    fn later_write(self, key: &str, index: usize) -> String {
+        match (index, self) {
+            (0 | 2, _) => self.set(key, "later"),
+            (1, Self::HashField) => format!("HDEL {key} field"),
+            _ => format!("DEL {key}"),
+        }
     }
 
     /// How long after a repeat the writes that had already started may still be minted. They wait in a shard's queue
@@ -146,7 +157,7 @@ async fn fail_over(node: SimulatedNode, kind: KeyKind, keys: Vec<String>) -> Vec
     node.sleep(kind.in_flight_time()).await;
     let mut later_writes = Vec::new();
     for (index, key) in keys.iter().enumerate() {
-        let line = if index % 2 == 0 { kind.set(key, "later") } else { format!("DEL {key}") };
+        let line = kind.later_write(key, index);
         let is_acknowledged =
             are_repeated[index] && execute(client, &split_args(&line)).await.is_ok();
         later_writes.push(is_acknowledged.then_some(line));

@@ -21,6 +21,7 @@ use stator_core::ring::view::View;
 use stator_core::time::{Deadline, Instant, Now, WallTime};
 use stator_db::input::{self, InputAge, InputGuard, Step};
 use stator_db::{Db, Error, KeyLock, Node};
+use stator_redis::{Access, Command};
 
 use super::World;
 use crate::event::{Event, Process};
@@ -102,8 +103,12 @@ impl SimulatedNode {
         Db::new(self, TIMEOUT, MAX_VALUE_BYTES)
     }
 
-    pub(super) fn for_pipelined_command(&self) -> Self {
-        Self { guard: Some(Arc::new(InputGuard::patient(TIMEOUT))), ..self.clone() }
+    pub(super) fn for_pipelined_command(&self, command: &Command) -> Self {
+        let guard = InputGuard::patient(TIMEOUT);
+        if command.access == Access::Clears {
+            guard.start_bulk_delete(self);
+        }
+        Self { guard: Some(Arc::new(guard)), ..self.clone() }
     }
 
     fn mailbox(&self) -> MutexGuard<'_, Mailbox> {

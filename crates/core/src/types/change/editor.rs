@@ -37,6 +37,7 @@ impl Editor<'_, '_> {
     /// Removes the entries that were deleted along with the whole object. Client runs are recorded in a
     /// delete marker, because a client may continue its run.
     pub(super) fn prepare_member(&mut self, floor: Stamp) {
+        self.state.take_entries(|entry| entry.cell.is_removal());
         let mut removed =
             self.state.take_entries(|entry| entry.cell.is_value() && entry.since <= floor);
         removed.retain(
@@ -50,6 +51,14 @@ impl Editor<'_, '_> {
             );
             // Entries above the floor stay.
             self.add_marker(None, removed, Stamp::default());
+        }
+    }
+
+    /// Leaves a stamp in a member's row that would have none.
+    pub(super) fn date_removal(&mut self) {
+        if self.state.entries().is_empty() {
+            let dot = (self.minter.next_dot)();
+            self.add(dot, Stamp::default(), None, Cell::removal());
         }
     }
 

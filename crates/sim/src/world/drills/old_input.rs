@@ -99,6 +99,55 @@ fn late_members_yield_to_newer_ones() {
     });
 }
 
+/// The second transaction is so slow that a round collects the removed rows first.
+#[test]
+fn late_members_yield_to_newer_removals() {
+    let writes = ["SADD s a b", "HSET h a old b old", "ZADD z 1 a", "ZADD z 1 b", "SREM s c d"];
+    let repeats = ["SADD s a", "HSET h a new", "ZADD z 2 a"];
+    let later = [repeats, ["SREM s a c", "HDEL h a", "ZREMRANGEBYSCORE z 2 2"]];
+    let reads = ["SCARD s", "SISMEMBER s b", "HLEN h", "HGET h b", "ZCARD z", "ZRANK z b"];
+    run_drill(3, 1, |drill| {
+        for (database, padding) in [(0, 0), (1, 150)] {
+            let dropped = drill.world.history.collections.dropped;
+            let old = [&vec!["GET other"; padding][..], &writes].concat();
+            drill.run_pipeline(0, pipeline(database, &["SADD s c d"]));
+            let replies = drill.overtake(database, &old, later.as_flattened());
+            assert_eq!(replies[padding..], ["1"; 5]);
+            assert!(padding == 0 || drill.world.history.collections.dropped > dropped);
+            let values = drill.run_pipeline(2, pipeline(database, &reads));
+            assert_eq!(values, ["1", "1", "1", "old", "1", "0"]);
+        }
+    });
+}
+
+#[test]
+fn late_members_follow_their_own_removals() {
+    let removals = ["SADD s a", "SREM s a", "HSET h f 1", "DEL h"];
+    run_drill(3, 1, |drill| {
+        for (database, padding) in [(0, 0), (1, 150)] {
+            let insertions = ["SADD s a", "HSET h f 2", "SCARD s", "HGET h f"];
+            let old = [&removals[..], &vec!["GET other"; padding], &insertions].concat();
+            let replies = drill.overtake(database, &old, &[]);
+            assert_eq!(replies[removals.len() + padding..], ["1", "1", "1", "2"]);
+        }
+    });
+}
+
+/// The rival's field is newer than the transaction, but its `DEL` is still prompt.
+#[test]
+fn late_member_does_not_yield_to_one_that_its_transaction_deleted() {
+    run_drill(3, 1, |drill| {
+        let lines = [&["GET other"; 7][..], &["DEL h", "HSET h f own"]].concat();
+        let delay = Duration::from_millis(230);
+        let transaction = Pipeline { is_transaction: true, delay, ..pipeline(0, &lines) };
+        drill.world.send_pipeline(0, transaction);
+        let delay = Duration::from_millis(1400);
+        drill.run_pipeline(1, Pipeline { delay, ..pipeline(0, &["HSET h f rival"]) });
+        drill.world.finish_tasks();
+        assert_eq!(drill.run_pipeline(2, pipeline(0, &["HGET h f"])), ["own"]);
+    });
+}
+
 #[test]
 fn late_write_that_cannot_precede_a_newer_one_is_refused() {
     run_drill(3, 1, |drill| {
@@ -170,6 +219,25 @@ fn late_put_loses_to_a_delete_whose_tombstone_was_collected() {
 fn late_increment_and_expiry_run_beside_newer_increments() {
     run_drill(3, 1, |drill| {
         assert_eq!(drill.overtake(0, &["INCR n", "EXPIRE n 100"], &["INCR n"]), ["2", "1"]);
+    });
+}
+
+#[test]
+fn writes_after_a_slow_flush_yield_only_to_others() {
+    let pairs: Vec<_> = (0..3000).map(|number| format!("k{number} first")).collect();
+    let fill = format!("MSET {}", pairs.join(" "));
+    run_drill(3, 1, |drill| {
+        drill.run_pipeline(0, pipeline(0, &[&fill, "HSET h f first"]));
+        drill.world.network.zone_delay = Duration::from_millis(100);
+        let lines = ["FLUSHDB", "SET a old", "SET k1 own", "SET k2 own", "HSET h f own"];
+        let transaction = Pipeline { is_transaction: true, ..pipeline(0, &lines) };
+        let progress = drill.world.send_pipeline(0, transaction);
+        drill.wait(3);
+        drill.run_pipeline(1, pipeline(0, &["SET a new"]));
+        assert!(progress.results.borrow().is_empty(), "the flush is still running");
+        drill.world.finish_tasks();
+        let reads = pipeline(0, &["GET a", "GET k0", "GET k1", "GET k2", "HGET h f"]);
+        assert_eq!(drill.run_pipeline(2, reads), ["new", "nil", "own", "own", "own"]);
     });
 }
 
