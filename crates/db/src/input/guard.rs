@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use stator_core::feature::Feature;
-use stator_core::object::{ConflictRule, ObjectKey, ObjectState};
+use stator_core::object::{Cell, ConflictRule, ObjectKey, ObjectState};
 use stator_core::protocol::request::{
-    ClientResult, GetResponse, NewValue, Operation, Precedence, PutRequest, RequestError, Response,
-    StrongOutcome,
+    ClientResult, GetResponse, NewValue, Operation, Precedence, PutRequest, PutResponse,
+    RequestError, Response, StrongOutcome,
 };
 use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::ring::view::View;
 use stator_core::strong::{Condition, Refusal, Work};
 use stator_core::time::{Instant, MAX_CLOCK_SKEW, Now, Stamp, WallTime};
 use stator_core::token::Token;
-use stator_core::types::{Change, Head};
+use stator_core::types::{Change, Edit, Head};
 
 use super::InputAge;
 use super::conflict::{Cutoffs, Effect, Verdict};
@@ -349,7 +349,12 @@ impl InputGuard {
             }
             operation => self.limit_stamp(connection, operation, seen),
         };
+        let floor = floor_before_insertion(&operation, &read.state, connection.wall_time());
         match connection.send(Step::LateWrite, operation, timeout).await {
+            // The collection was deleted between the check and this write of its head, which shows no member yet.
+            Ok(Response::Put(put)) if floor.is_some_and(|floor| written_floor(&put) > floor) => {
+                Err(RequestError::Expired)
+            }
             Err(RequestError::Changed { .. }) if is_pinned => Err(RequestError::Expired),
             Ok(Response::Strong(response))
                 if is_pinned
@@ -390,6 +395,26 @@ fn member_change(operation: &Operation) -> Option<(&Change, Stamp)> {
     let Operation::Put(put) = operation else { return None };
     let NewValue::Typed(change) = &put.value else { return None };
     change.head_stamps.map(|(floor, _)| (&**change, floor))
+}
+
+/// For the write of a head that begins an insertion, the floor that it should leave unchanged. `None` if the write may
+/// raise the floor itself, since it replaces a value or removes an expired one.
+fn floor_before_insertion(
+    operation: &Operation,
+    row: &ObjectState,
+    now: WallTime,
+) -> Option<Stamp> {
+    let Operation::Put(put) = operation else { return None };
+    let NewValue::Typed(change) = &put.value else { return None };
+    let head = Head::from_state(row);
+    let may_expire = head.row_expiry(row).is_some_and(|at| at <= now.after(2 * MAX_CLOCK_SKEW));
+    let is_insertion = matches!(change.edits[..], [Edit::Write(None, Cell::Head(_))]);
+    (is_insertion && !(may_expire && head.has_any_value(row))).then_some(head.floor)
+}
+
+fn written_floor(put: &PutResponse) -> Stamp {
+    let row = put.row.as_ref().and_then(|row| ObjectState::decode(row).ok());
+    Head::from_state(&row.unwrap_or_default()).floor
 }
 
 /// Restricts a write to the state that was read, since others may write the row before it is minted. Returns whether

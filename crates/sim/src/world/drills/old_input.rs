@@ -120,6 +120,27 @@ fn late_members_yield_to_newer_removals() {
     });
 }
 
+/// The `DEL` comes at each moment of the late `HSET`, also between a check and its write.
+#[test]
+fn late_member_loses_to_a_delete_at_any_moment() {
+    run_drill(3, 1, |drill| {
+        drill.world.network.zone_delay = Duration::from_millis(20);
+        for step in 0..40 {
+            let [old, repeat, delete, read] = ["HSET @ f old", "HSET @ f new", "DEL @", "HGET @ f"]
+                .map(|line| line.replace('@', &format!("h{step}")));
+            let progress = drill.world.send_pipeline(0, late_transaction(0, &[&old]));
+            drill.wait(3);
+            drill.run_pipeline(1, pipeline(0, &[&repeat]));
+            drill.wait_until(|_| progress.results.borrow().len() == 7);
+            let delay =
+                SLOW.saturating_sub(Duration::from_millis(200)) + step * Duration::from_millis(10);
+            drill.run_pipeline(1, Pipeline { delay, ..pipeline(0, &[&delete]) });
+            drill.world.finish_tasks();
+            assert_eq!(drill.run_pipeline(2, pipeline(0, &[&read])), ["nil"], "step {step}");
+        }
+    });
+}
+
 #[test]
 fn late_members_follow_their_own_removals() {
     let removals = ["SADD s a", "SREM s a", "HSET h f 1", "DEL h"];
