@@ -23,8 +23,9 @@ pub struct Lookup {
     /// omitted.
     pub value: Option<Value>,
     seen: Seen,
-    /// Whether the key has the heads of two types, so that an empty collection may hide the other's members.
-    has_two_types: bool,
+    /// Whether a key without a value may get an earlier one back. For example, a renewal that the read has missed
+    /// revives an expired value, and the next insertion reveals the members of an interrupted change of type.
+    may_return: bool,
     _reservation: Option<RequestBudget>,
 }
 
@@ -38,7 +39,7 @@ enum Seen {
 impl Lookup {
     /// The result for an invalid key, which can't exist.
     pub const MISSING: Self =
-        Self { value: None, seen: Seen::Plain(None), has_two_types: false, _reservation: None };
+        Self { value: None, seen: Seen::Plain(None), may_return: false, _reservation: None };
 
     pub fn expires_at(&self) -> Option<WallTime> {
         self.value.as_ref()?.metadata.expires_at
@@ -56,11 +57,11 @@ impl Db<'_> {
         self.check_quorum(key)?;
         let scope = self.budget.scope();
         let db = self.with_budget(&scope);
-        let mut has_two_types = false;
         let response = db.read(|| self.read_operation(key, true)).await?;
+        let may_return =
+            matches!(&response, Response::Get(reply) if may_return(&reply.state, self.now()));
         let (value, seen) = match response {
             Response::Get(reply) if is_typed(&reply.state) => {
-                has_two_types = has_rival_heads(&reply.state);
                 Box::pin(db.find_typed(key, *reply)).await?
             }
             Response::Get(mut reply) => {
@@ -75,7 +76,7 @@ impl Db<'_> {
             }
             _ => return Err(Error::UnexpectedResponse),
         };
-        Ok(Lookup { value, seen, has_two_types, _reservation: Some(scope) })
+        Ok(Lookup { value, seen, may_return, _reservation: Some(scope) })
     }
 
     /// Reads a key's value without the context needed to write it back. Its memory stays reserved until the
@@ -156,19 +157,24 @@ impl Db<'_> {
         if key.bucket().is_strong() {
             return self.write_if(&key, Condition::Exists, Change::Delete).await;
         }
-        match self.find(&key).await? {
-            // An interrupted change of type may have left members, which the next insertion would reveal.
-            Lookup { value: None, has_two_types: true, .. } => {
-                self.delete(key, None).await.map(|_| false)
+        let current = match self.find(&key).await {
+            // The value has expired by this node's clock alone.
+            Err(Error::Request(RequestError::ClocksDisagree)) => {
+                return self.delete(key, None).await.map(|_| false);
             }
-            Lookup { value: None, .. } => Ok(false),
-            // This also deletes a newer value that the read has missed.
-            Lookup { seen: Seen::Plain(context), .. } => {
-                self.delete(key, context).await.map(|_| true)
-            }
-            // A context can't record how many increments were seen, so omit it and let the coordinator read first.
-            _ => self.delete(key, None).await.map(|_| true),
+            result => result?,
+        };
+        let exists = current.value.is_some();
+        if !exists && !current.may_return {
+            return Ok(false);
         }
+        let context = match current.seen {
+            // This also deletes a newer value that the read has missed.
+            Seen::Plain(context) => context,
+            // A context can't record how many increments were seen, so the coordinator reads first.
+            _ => None,
+        };
+        self.delete(key, context).await.map(|_| exists)
     }
 
     /// Deletes the value that was read as `current`. A later write survives.
@@ -332,6 +338,11 @@ impl Db<'_> {
 
 fn is_typed(state: &ObjectState) -> bool {
     !state.entries().is_empty() && Head::from_state(state).value.is_some()
+}
+
+/// See [`Lookup::may_return`].
+fn may_return(state: &ObjectState, now: WallTime) -> bool {
+    Head::from_state(state).has_row_expired(state, now) || has_rival_heads(state)
 }
 
 /// Takes the newest value, unless it is deleted or expired. A state has several versions only if it was

@@ -111,6 +111,12 @@ impl Change {
         matches!(self.edits.as_slice(), [Edit::ClearSeen])
     }
 
+    /// Whether the change deletes an object, as opposed to replacing it or removing a member.
+    fn is_delete(&self) -> bool {
+        self.head_stamps.is_none()
+            && matches!(self.edits[..], [Edit::Clear(None) | Edit::ClearSeen])
+    }
+
     /// Changes nothing, but waits until the put's quorums have a state that was read. The row need not be typed.
     pub fn confirmation(seen: Seen) -> Self {
         Self { seen: Some(seen), ..Self::default() }
@@ -172,15 +178,17 @@ impl Change {
         wall: WallTime,
         undisputed: WallTime,
     ) -> bool {
-        if wall == undisputed || !self.updates_head() {
+        // The client wants the value gone, whether it has expired or not.
+        let deletes_all = self.is_delete() && !self.is_delete_seen();
+        if wall == undisputed || !self.updates_head() || deletes_all {
             return false;
         }
         let head = Head::from_state(state);
         let is_disputed =
             |sibling: &Sibling| sibling.live(wall).is_none() && sibling.live(undisputed).is_some();
         let has_disputed_sibling = state.siblings().iter().any(is_disputed);
-        if has_expired(&head, state, wall) {
-            has_disputed_sibling || !has_expired(&head, state, undisputed)
+        if head.has_row_expired(state, wall) {
+            has_disputed_sibling || !head.has_row_expired(state, undisputed)
         } else {
             has_disputed_sibling && head.value.is_none()
         }
@@ -282,14 +290,13 @@ impl Change {
         self.check()?;
         let wall = minter.wall;
         let old_size = size(state, wall);
-        let upto = state.newest_stamp();
         // If a late update finds entries written after a delete, it is ordered after that delete too.
         let since_stamps = state.entries().iter().map(|entry| entry.since);
         let since = self
             .head_stamps
             .map_or(Stamp::default(), |(_, since)| since_stamps.fold(since, Stamp::max));
-        let created_at = runs::created_at(state);
-        let mut editor = Editor { change: self, state, minter, upto, since, created_at };
+        let keeps_expiry = self.is_delete() && !state.has_collection_head();
+        let mut editor = Editor { since, keeps_expiry, ..Editor::new(self, state, minter) };
         if let Some((floor, _)) = self.head_stamps {
             editor.prepare_member(floor);
         } else if self.updates_head() {
@@ -344,15 +351,9 @@ impl Change {
                 .iter()
                 .any(|entry| entry.cell.is_marker() || matches!(entry.cell, Cell::Count(_)))
         {
-            Editor {
-                change: &Self::default(),
-                state,
-                minter,
-                upto: context.stamp,
-                since: Stamp::default(),
-                created_at,
-            }
-            .add_marker(None, removed, context.stamp);
+            let change = Self::default();
+            let mut editor = Editor { created_at, ..Editor::new(&change, state, minter) };
+            editor.add_marker(None, removed, context.stamp);
         }
     }
 
@@ -439,12 +440,6 @@ impl Change {
     }
 }
 
-/// Whether the head's typed value has expired. Without a typed value, checks whether all plain values have
-/// expired.
-fn has_expired(head: &Head, state: &ObjectState, at: WallTime) -> bool {
-    head.has_any_value(state) && head.row_expiry(state).is_some_and(|expiry| expiry <= at)
-}
-
 /// Deletes a head's expired value during a collection round. This raises the head's floor, which deletes the
 /// members too.
 pub fn without_expired(
@@ -453,11 +448,9 @@ pub fn without_expired(
     mut mint: impl FnMut() -> Dot,
 ) -> ObjectState {
     let (head, upto) = (Head::from_state(&state), state.newest_stamp());
-    assert!(has_expired(&head, &state, wall), "a round deletes only expired values");
+    assert!(head.has_row_expired(&state, wall), "a round deletes only expired values");
     let minter = Minter { next_dot: &mut mint, stamp: Stamp::mint(wall, [upto]).next(), wall };
-    let (change, since, created_at) =
-        (&Change::default(), Stamp::default(), runs::created_at(&state));
-    Editor { change, state: &mut state, minter, upto, since, created_at }.remove_expired(&head);
+    Editor::new(&Change::default(), &mut state, minter).remove_expired(&head);
     state
 }
 

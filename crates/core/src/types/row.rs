@@ -257,6 +257,11 @@ impl Head {
         if self.value.is_some() { self.expires_at } else { state.last_expiry() }
     }
 
+    /// Whether the row has a value, and its [`Self::row_expiry`] has passed.
+    pub fn has_row_expired(&self, state: &ObjectState, at: WallTime) -> bool {
+        self.has_any_value(state) && self.row_expiry(state).is_some_and(|expiry| expiry <= at)
+    }
+
     /// The siblings that are independent of the typed value, excluding a counter's base and any siblings that
     /// lose under last-write-wins.
     pub fn independent_siblings<'a>(

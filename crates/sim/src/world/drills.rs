@@ -9,6 +9,7 @@ mod cold_reads;
 mod collections;
 mod conversion;
 mod counters;
+mod deletes;
 mod expiry;
 mod failing_node;
 mod full_disk;

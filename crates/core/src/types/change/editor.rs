@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
-use super::{Change, Minter, has_expired};
+use super::{Change, Minter};
 use crate::object::context::Context;
 use crate::object::{
     Amount, Cell, ConflictRule, Container, Content, Entry, ObjectState, Sibling, Slot, Writer,
@@ -27,9 +27,30 @@ pub(super) struct Editor<'a, 'm> {
     pub(super) since: Stamp,
     /// See [`runs::created_at`]. Taken before the change, and kept by its first marker.
     pub(super) created_at: Option<WallTime>,
+    /// Set for the delete of a counter. For example, an `INCR` that races with it replies 2, so its client sets no
+    /// expiry, and the increment would stay for ever.
+    pub(super) keeps_expiry: bool,
 }
 
-impl Editor<'_, '_> {
+impl<'a, 'm> Editor<'a, 'm> {
+    pub(super) fn new(change: &'a Change, state: &'a mut ObjectState, minter: Minter<'m>) -> Self {
+        Self {
+            upto: state.newest_stamp(),
+            since: Stamp::default(),
+            created_at: runs::created_at(state),
+            keeps_expiry: false,
+            change,
+            state,
+            minter,
+        }
+    }
+
+    /// Removes the matching entries, except for an expiry that must stay.
+    fn take_unless_kept(&mut self, predicate: impl Fn(&Entry) -> bool) -> Vec<Entry> {
+        let is_kept = |entry: &Entry| self.keeps_expiry && matches!(entry.cell, Cell::Expiry(_));
+        self.state.take_entries(|entry| predicate(entry) && !is_kept(entry))
+    }
+
     fn row(&self) -> Row<'_> {
         Row::new(self.state, self.change.head_stamps.map(|(floor, _)| floor))
     }
@@ -65,7 +86,7 @@ impl Editor<'_, '_> {
     /// Removes the head's value if it has expired, along with any leftovers of earlier values.
     pub(super) fn prepare_head(&mut self) -> Result<(), TypeError> {
         let (head, wall) = (Head::from_state(self.state), self.minter.wall);
-        let has_expired = has_expired(&head, self.state, wall);
+        let has_expired = head.has_row_expired(self.state, wall);
         if has_expired && self.change.seen.is_none() {
             // This replica may have missed a write that extended the expiry.
             return Err(TypeError::Unsure);
@@ -93,7 +114,7 @@ impl Editor<'_, '_> {
             }
             // A collection that a put outranks may still be confirmed, and then needs its expiry.
             let has_head = self.state.has_collection_head();
-            self.state.take_entries(|entry| {
+            self.take_unless_kept(|entry| {
                 matches!(entry.cell, Cell::Expiry(_))
                     && (entry.since == Stamp::default() || !has_head)
             });
@@ -121,8 +142,7 @@ impl Editor<'_, '_> {
     }
 
     fn clear_entries(&mut self, slot: Option<&Bytes>) {
-        let removed =
-            self.state.take_entries(|entry| slot.is_none() || entry.slot.as_ref() == slot);
+        let removed = self.take_unless_kept(|entry| slot.is_none() || entry.slot.as_ref() == slot);
         let is_head = self.change.head_stamps.is_none();
         let needs_marker =
             |entry: &Entry| is_head || matches!(entry.cell, Cell::Count(_) | Cell::Cleared { .. });
@@ -143,7 +163,7 @@ impl Editor<'_, '_> {
         let change = self.change;
         let Some(seen) = &change.seen else { return };
         let mut removed =
-            self.state.take_entries(|entry| change.has_seen(entry.dot) || entry.cell.is_marker());
+            self.take_unless_kept(|entry| change.has_seen(entry.dot) || entry.cell.is_marker());
         // A later increment has replaced its run's entry, but the marker needs the total that was seen.
         removed.extend_from_slice(seen.state.entries());
         self.add_marker(None, removed, seen.state.newest_stamp());
