@@ -144,6 +144,9 @@ pub struct NodeReport {
     /// The format number of the node's data directory, or `None` if its version doesn't report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_format: Option<u8>,
+    /// The number to which [`Self::data_format`] rises after an upgrade, or `None` if the node's version doesn't report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub newest_data_format: Option<u8>,
     /// When the last complete backup ended, if the node knows of one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_backup_unix_ms: Option<u64>,

@@ -66,8 +66,8 @@ features! {
     Streaming = Level(5),
     /// An exchange can have several requests in flight.
     PipelinedExchanges = Level(5),
-    /// The node reads [`DataFormat::CURRENT`].
-    CurrentFormat = Level(6),
+    /// The node reads [`DataFormat::SECOND`].
+    SecondFormat = Level(6),
     /// An old owner that has dropped a partition says so in exchanges.
     ReleasedReplicas = Level(6),
     /// Regions, and `region_confirms`.
@@ -78,6 +78,8 @@ features! {
     RankPositions = Level(7),
     /// The minting replica spares the updates that a trim, `GETDEL` or `RENAME` hasn't seen.
     ConditionalRemovals = Level(7),
+    /// The node reads [`DataFormat::THIRD`].
+    ThirdFormat = Level(8),
 }
 
 /// The format number of a data directory. A release refuses directories with a higher number than it knows
@@ -89,7 +91,15 @@ impl DataFormat {
     /// Opens in all releases up to `07872f8f`.
     pub const FIRST: Self = Self(1);
     /// May contain cancelled ring changes, conversions that a ring decides, and the ranks of collections.
-    pub const CURRENT: Self = Self(2);
+    pub const SECOND: Self = Self(2);
+    /// May contain renewed plain values.
+    pub const THIRD: Self = Self(3);
+    /// The newest format that this build reads.
+    pub const CURRENT: Self = Self::THIRD;
+
+    /// The formats to which a node may rise, newest first, each with the feature of the releases that read it.
+    pub const UPGRADES: [(Self, Feature); 2] =
+        [(Self::THIRD, Feature::ThirdFormat), (Self::SECOND, Feature::SecondFormat)];
 }
 
 /// The newest peer protocol of this build.

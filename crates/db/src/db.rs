@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::Either;
+use stator_core::feature::DataFormat;
 use stator_core::membership::admin::AdminError;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{BucketName, ObjectKey};
@@ -161,6 +162,11 @@ impl<'a> Db<'a> {
         mode.unwrap_or_default() == QuorumMode::Sloppy
             && self.quorum.r.is_none()
             && self.quorum.pr.is_none()
+    }
+
+    /// Whether data may be written that needs this format (rule 29).
+    pub(crate) fn has_format(&self, format: DataFormat) -> bool {
+        self.node.view().common_format >= format
     }
 
     /// When the bucket was last dropped, if that is known.

@@ -9,7 +9,7 @@ mod verdict;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use stator_core::feature::Feature;
+use stator_core::feature::{DataFormat, Feature};
 use stator_core::object::{Generation, ObjectKey, ObjectState, Value};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::request::{GetResponse, RequestError, StrongOutcome};
@@ -296,7 +296,8 @@ impl Db<'_> {
             && !TypedObject::read(self, key).await?.is_empty_collection().await?
         {
             return Ok(RescueOutcome::Conflict(RescueConflict::OtherType));
-        } else if Head::from_state(&merged).has_expired(now) && !self.node.view().all_upgraded {
+        } else if Head::from_state(&merged).has_expired(now) && !self.has_format(DataFormat::SECOND)
+        {
             // They would delete the plain values together with the typed one.
             return Ok(RescueOutcome::Conflict(RescueConflict::OldMembers));
         }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use stator_core::encoded::EncodedState;
+use stator_core::feature::DataFormat;
 use stator_core::hints::{Hint, HintKey};
 use stator_core::identity::{ClusterId, NodeId};
 use stator_core::lifecycle::Lifecycles;
@@ -42,7 +43,7 @@ pub struct OfflineStore {
     rounds: Rounds,
     lifecycles: Lifecycles,
     ring: Arc<Ring>,
-    /// Whether every member of `ring` had reported the current format, after which none can be rolled back.
+    /// Whether every member of `ring` had reported the second format, so that none could run 0.2.0 again.
     all_upgraded: bool,
     /// A stack of the remaining scans, with the current one on top.
     scans: Vec<Scan>,
@@ -138,7 +139,7 @@ impl OfflineStore {
             store,
             rounds,
             lifecycles: facts.lifecycles(),
-            all_upgraded: facts.are_all_upgraded(),
+            all_upgraded: facts.common_format() >= DataFormat::SECOND,
             ring,
             scans: scans.collect(),
             data_dir,

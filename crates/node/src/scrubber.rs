@@ -93,7 +93,7 @@ impl Task {
 
     /// Returns when to try again, or `None` once the store is upgraded.
     fn upgrade(&self) -> Option<Duration> {
-        if self.me.view.load().format < DataFormat::CURRENT {
+        if self.me.view.load().format < DataFormat::SECOND {
             return Some(FORMAT_POLL_INTERVAL);
         }
         let error = self.store.upgrade_format().err()?;

@@ -32,6 +32,8 @@ pub enum Release {
     Second,
     /// Commit 07872f8f: adds probes, clocks, ordered listings, drops, streaming and the compact encoding.
     Third,
+    /// Commit 786be118: adds regions, cancelled ring changes and the ranks of collections.
+    Fourth,
     Current,
 }
 
@@ -41,6 +43,7 @@ impl Release {
         match self {
             Self::First | Self::Second => 2,
             Self::Third => 4,
+            Self::Fourth => 5,
             Self::Current => PROTOCOL,
         }
     }
@@ -50,7 +53,17 @@ impl Release {
             Self::First => 0,
             Self::Second => 2,
             Self::Third => 5,
+            Self::Fourth => 7,
             Self::Current => FEATURE_LEVEL,
+        }
+    }
+
+    /// The newest data format that the release reads.
+    pub const fn format(self) -> DataFormat {
+        match self {
+            Self::First | Self::Second | Self::Third => DataFormat::FIRST,
+            Self::Fourth => DataFormat::SECOND,
+            Self::Current => DataFormat::CURRENT,
         }
     }
 
@@ -110,7 +123,7 @@ impl Release {
             | ShardMessage::ChangesResponse { .. } => Self::Second,
             ShardMessage::ForwardPut { body, .. } if let NewValue::Typed(change) = &body.value => {
                 if matches!(change.edits[..], [Edit::Trim(_) | Edit::ClearSeen]) {
-                    Self::Current
+                    Self::Fourth
                 } else {
                     Self::Second
                 }
@@ -155,6 +168,9 @@ impl Release {
         if self < Self::Current {
             strip_unreleased_fields(message);
         }
+        if self < Self::Fourth {
+            strip_fourth_release_fields(message);
+        }
         if self < Self::Third {
             strip_third_release_fields(message);
         }
@@ -179,7 +195,7 @@ impl Release {
             ("a dropped bucket", Self::Third, !facts.generations.is_empty()),
             ("a conversion", Self::Third, is_converting || facts.strong_databases.0 != 0),
             ("a change to the whole ring", Self::Third, is_resizing || is_resized),
-            ("a halted change", Self::Current, facts.change.halted.0 != 0),
+            ("a halted change", Self::Fourth, facts.change.halted.0 != 0),
         ]
         .into_iter()
         .find_map(|(name, first_release, is_present)| {
@@ -193,7 +209,7 @@ impl Release {
             bucket.choices = Choices::default();
         }
         for node in facts.nodes.values_mut().filter(|_| self < Self::Current) {
-            node.format = DataFormat::FIRST;
+            node.format = node.format.min(self.format());
             if self < Self::Third {
                 node.shards = 0;
             }
@@ -217,12 +233,15 @@ impl Release {
 }
 
 fn strip_unreleased_fields(message: &mut ShardMessage) {
+    if let ShardMessage::ForwardPut { body, .. } = message
+        && matches!(body.precedence, Precedence::AtMost(_))
+    {
+        body.precedence = Precedence::Newest;
+    }
+}
+
+fn strip_fourth_release_fields(message: &mut ShardMessage) {
     match message {
-        ShardMessage::ForwardPut { body, .. }
-            if matches!(body.precedence, Precedence::AtMost(_)) =>
-        {
-            body.precedence = Precedence::Newest;
-        }
         ShardMessage::ForwardPut { body, .. } if body.value == NewValue::Replacement => {
             body.value = NewValue::Tombstone;
         }

@@ -20,19 +20,22 @@ pub(super) struct Release {
     version: String,
     /// `None` for builds that don't report it.
     data_format: Option<u8>,
+    #[serde(skip)]
+    newest_format: DataFormat,
     nodes: Vec<String>,
 }
 
 impl Inventory {
     pub(super) fn new(survey: &Survey<NodeReport>) -> Self {
         let mut groups: BTreeMap<_, Vec<String>> = BTreeMap::new();
-        for NodeReport { node, data_format, .. } in survey.responses() {
-            groups.entry((node.version.clone(), *data_format)).or_default().push(node.name.clone());
+        for NodeReport { node, data_format, newest_data_format, .. } in survey.responses() {
+            // Only 0.3.0 reports a format, but not its newest one.
+            let newest_format = newest_data_format.map_or(DataFormat::SECOND, DataFormat);
+            let release = (node.version.clone(), *data_format, newest_format);
+            groups.entry(release).or_default().push(node.name.clone());
         }
-        let releases = groups.into_iter().map(|((version, data_format), nodes)| Release {
-            version,
-            data_format,
-            nodes,
+        let releases = groups.into_iter().map(|((version, data_format, newest_format), nodes)| {
+            Release { version, data_format, newest_format, nodes }
         });
         let last_backup_unix_ms =
             survey.responses().filter_map(|report| report.last_backup_unix_ms).max();
@@ -59,7 +62,7 @@ impl Release {
     fn describe(&self) -> String {
         let format = match self.data_format {
             None => "an earlier build".to_owned(),
-            Some(number) if DataFormat(number) < DataFormat::CURRENT => {
+            Some(number) if DataFormat(number) < self.newest_format => {
                 format!("data format {number}, can be rolled back")
             }
             Some(number) => format!("data format {number}"),

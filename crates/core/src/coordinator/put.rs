@@ -443,7 +443,7 @@ fn is_read_stale(request: &PutRequest, partition: Partition, cx: &StepContext<'_
 /// Grows with `max_siblings`, so that an operator can restore an object that merges have made larger.
 fn max_sibling_bytes(max_siblings: u32, view: &View) -> usize {
     let factor = (max_siblings as usize / 100).clamp(1, 16);
-    if factor > 1 && view.all_support(Feature::CurrentFormat) {
+    if factor > 1 && view.all_support(Feature::SecondFormat) {
         factor * MAX_SIBLING_BYTES
     } else {
         MAX_SIBLING_BYTES

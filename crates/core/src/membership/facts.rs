@@ -154,12 +154,11 @@ impl Facts {
         self.nodes.get(&node).map_or(DataFormat::FIRST, |fact| fact.format)
     }
 
-    /// Whether all members have reported the current format.
-    pub fn are_all_upgraded(&self) -> bool {
-        let is_upgraded = |node: &NodeId| {
-            self.format_of(*node) >= DataFormat::CURRENT || self.change.dead.contains(node)
-        };
-        self.ring.as_ref().is_some_and(|ring| ring.members.keys().all(is_upgraded))
+    /// The newest format that all members have reported, apart from those that were declared dead.
+    pub fn common_format(&self) -> DataFormat {
+        let members = self.ring.iter().flat_map(|ring| ring.members.keys());
+        let alive = members.filter(|node| !self.change.dead.contains(node));
+        alive.map(|&node| self.format_of(node)).min().unwrap_or(DataFormat::FIRST)
     }
 
     pub fn shard_counts(&self) -> ShardCounts {

@@ -57,8 +57,8 @@ pub struct View {
     pub feature_levels: Arc<BTreeMap<NodeId, u32>>,
     /// The format number of this node's data directory.
     pub format: DataFormat,
-    /// Whether every member has reported the current format, so that none can be rolled back (rule 29).
-    pub all_upgraded: bool,
+    /// The newest format that every member has reported. None can be rolled back to a release without it (rule 29).
+    pub common_format: DataFormat,
     pub clock: ClusterClock,
     /// The latest measurement of each node's system clock. `None` if the view was not built by membership, in
     /// which case the local clock is trusted.
@@ -95,7 +95,7 @@ impl View {
             uses_types: false,
             feature_levels: Arc::default(),
             format: DataFormat::FIRST,
-            all_upgraded: false,
+            common_format: DataFormat::FIRST,
             clock: ClusterClock::SYSTEM,
             system_clocks: None,
             dissenting_clock: None,

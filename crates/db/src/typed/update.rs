@@ -14,7 +14,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use stator_core::feature::Feature;
+use stator_core::feature::{DataFormat, Feature};
 use stator_core::object::context::SealedContext;
 use stator_core::object::{Amount, Cell, Container, Entry, ObjectKey, ObjectState};
 use stator_core::protocol::request::{
@@ -134,7 +134,7 @@ pub(crate) async fn check_insertion(
 /// Sends an object's head to a write quorum, unchanged. Full replicas refuse it, whereas they would accept the removal
 /// with which a replacement begins.
 async fn check_replicas(object: &TypedObject<'_>) -> Result<(), Error> {
-    if !object.reply.state.has_values() || !object.db.node.view().all_upgraded {
+    if !object.reply.state.has_values() || !object.db.has_format(DataFormat::SECOND) {
         return Ok(());
     }
     match put(object.db, object.key.clone(), Change::confirmation(object.reply.seen())).await {
@@ -345,7 +345,7 @@ impl<'a> Updater<'a> {
     /// Removes the expiry of an emptied collection, unless it was written since `object` was read. A refill sets its own,
     /// except in older releases.
     async fn reset_expiry(&self, object: &TypedObject<'_>) -> Result<PutResponse, Error> {
-        if !self.db.node.view().all_upgraded {
+        if !self.db.has_format(DataFormat::SECOND) {
             let bucket_expiry = self.db.expires_at(self.key.bucket(), Expiry::Default);
             return expire(self.db, self.key, bucket_expiry).await;
         }
@@ -400,7 +400,7 @@ impl<'a> Updater<'a> {
     fn collection_head_change(&self, object: &TypedObject<'_>, container: Container) -> Change {
         let mut change = self.head_change(object);
         let is_replace = matches!(self.update, Update::Set(_));
-        change.keeps_rank = self.db.node.view().all_upgraded;
+        change.keeps_rank = self.db.has_format(DataFormat::SECOND);
         // Clear only a live value. The minting replica removes an expired one itself, and keeps its siblings.
         let old = object.head.live(self.db.now());
         let is_retyped = old.is_some_and(|old| old.kind() != self.update.kind());

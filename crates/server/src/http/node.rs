@@ -13,6 +13,7 @@ use stator_client::{
     AcknowledgedLoss, Detail, DiskDocument, HintsDocument, LostChoiceDocument, MemberDocument,
     NodeDocument, NodeReport, PartitionDocument, SinceStartDocument, UnderReplicatedDocument,
 };
+use stator_core::feature::DataFormat;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminRequest, AdminResponse, ClusterStatus, MemberStatus};
 use stator_core::protocol::query::Query;
@@ -78,6 +79,7 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
             disk_stalled,
             disk: disk(&api),
             data_format: view.format.0,
+            newest_data_format: DataFormat::CURRENT.0,
             last_backup_unix_ms: stats.last_backup.map(WallTime::as_millis),
             partitions,
         },
@@ -215,6 +217,8 @@ pub(super) struct Document {
     disk: Option<DiskDocument>,
     /// The format number of its data directory. Releases that don't know this number refuse to start on it.
     data_format: u8,
+    /// The number to which `data_format` rises once all members are upgraded. Until then, the node can be rolled back.
+    newest_data_format: u8,
     /// When the last complete backup ended; null if the node knows of none.
     last_backup_unix_ms: Option<u64>,
     /// Each replica; missing with `partitions=no`.

@@ -17,7 +17,7 @@ use crate::release::Release;
 use crate::rng::{Chance, Rng};
 
 /// The pairs of old release and workload that consecutive seeds cycle through.
-const SCENARIOS: [(Release, Life); 10] = [
+const SCENARIOS: [(Release, Life); 12] = [
     (Release::First, Life::Users),
     (Release::Second, Life::Strong),
     (Release::Third, Life::Strong),
@@ -28,6 +28,8 @@ const SCENARIOS: [(Release, Life); 10] = [
     (Release::Third, Life::Types),
     (Release::Third, Life::Lifecycle),
     (Release::First, Life::Elastic),
+    (Release::Fourth, Life::Types),
+    (Release::Fourth, Life::Commands),
 ];
 
 /// The maximum time between a shard planning a request and sending it.
@@ -95,7 +97,7 @@ impl World {
                 && self.nodes[index]
                     .member
                     .as_ref()
-                    .is_some_and(|member| member.format() < DataFormat::CURRENT)
+                    .is_some_and(|member| member.format() < DataFormat::SECOND)
         };
         if ring.members.keys().any(can_roll_back) {
             self.report_violation(

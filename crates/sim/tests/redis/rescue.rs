@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use stator_core::feature::DataFormat;
 use stator_core::object::{Amount, Cell, ConflictRule, Container, CounterStep, ObjectKey, Writer};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::effect::Input;
@@ -362,7 +363,7 @@ fn only_renewal_of_live_collection_prolongs_its_members() {
     for (lines, is_empty, outcomes) in cases {
         for (elapsed, expected) in [0, 20_000].into_iter().zip(outcomes) {
             let mut pair = Pair::new();
-            Arc::make_mut(&mut pair.removed.view).all_upgraded = true;
+            Arc::make_mut(&mut pair.removed.view).common_format = DataFormat::SECOND;
             send(&pair.removed, &["SADD k old", "EXPIRE k 10"]);
             pair.rescue_members(Container::Set, &["old"]);
             send(&pair.removed, lines);

@@ -38,7 +38,7 @@ impl Membership {
 
     fn nodes_without_halt(&self, change: &Transition) -> BTreeSet<NodeId> {
         let nodes = change.from().members.keys().chain(change.to().members.keys());
-        self.with_old_format(nodes.copied()).collect()
+        self.with_first_format(nodes.copied()).collect()
     }
 
     /// Returns the fact that halts the change to `version`, at an operator's request.

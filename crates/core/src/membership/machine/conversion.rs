@@ -89,7 +89,7 @@ impl Membership {
             return Err(AdminError::Unconfirmed { database, names: down });
         }
         self.require_lifecycle_support()?;
-        let names = self.names_of(self.with_old_format(ring.members.keys().copied()));
+        let names = self.names_of(self.with_first_format(ring.members.keys().copied()));
         if !names.is_empty() {
             return Err(AdminError::OldFormat { names });
         }
@@ -244,6 +244,6 @@ impl Membership {
     /// Whether a peer might relay the deciding ring without its decision, because its release doesn't know the field.
     pub(super) fn may_omit_decision(&self, peer: NodeId) -> bool {
         self.facts.facts().converting != Converting::default()
-            && !self.supports(peer, Feature::CurrentFormat)
+            && !self.supports(peer, Feature::SecondFormat)
     }
 }

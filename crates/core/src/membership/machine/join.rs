@@ -210,7 +210,7 @@ impl Membership {
                 return;
             }
             // An older member would relay the request without its region.
-            Some(None) if self.with_old_format(ring.members.keys().copied()).next().is_some() => {
+            Some(None) if self.with_first_format(ring.members.keys().copied()).next().is_some() => {
                 return self.report_join_state(JoinState::AwaitingUpgrade);
             }
             _ => {}
@@ -260,7 +260,7 @@ impl Membership {
                 let members =
                     self.facts.ring().into_iter().flat_map(|ring| ring.members.keys().copied());
                 MembershipObservation::RegionsUnsupported {
-                    names: self.names_of(self.with_old_format(members)),
+                    names: self.names_of(self.with_first_format(members)),
                 }
             }
             JoinState::Removed(_) => MembershipObservation::Removed,

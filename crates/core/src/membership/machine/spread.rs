@@ -254,7 +254,7 @@ impl Membership {
         let facts = Box::new(push.facts.clone());
         // An older member acknowledges even if it has users, but it first responds to the digest with them.
         if push.waiter.quorum == PushQuorum::AnyWithoutUsers
-            && self.facts.facts().format_of(to) < DataFormat::CURRENT
+            && self.facts.facts().format_of(to) < DataFormat::SECOND
         {
             self.sync_with(to);
         }

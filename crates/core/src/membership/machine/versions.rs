@@ -12,35 +12,45 @@ impl Membership {
     /// Raises this node's format number once all members run a release that reads it (rule 29). Until then, the
     /// node can be rolled back.
     pub(super) fn raise_format(&mut self) {
-        let facts = self.facts.facts();
-        let Some(ring) = facts.ring.as_ref().filter(|_| self.disk.format < DataFormat::CURRENT)
-        else {
-            return;
-        };
-        let leavers =
-            facts.active_change().into_iter().flat_map(|(_, previous)| previous.members.keys());
-        // A node that is down may be in the middle of a rollback.
-        let runs_current =
-            |node| self.peers.is_version_fresh(node) && self.supports(node, Feature::CurrentFormat);
-        if self
-            .with_old_format(ring.members.keys().chain(leavers).copied())
-            .all(|node| node == self.config.me || runs_current(node))
-        {
-            self.disk.format = DataFormat::CURRENT;
+        let mut upgrades = DataFormat::UPGRADES.into_iter();
+        let upgrade = upgrades
+            .find(|&(format, feature)| format > self.disk.format && self.all_read(format, feature));
+        if let Some((format, _)) = upgrade {
+            self.disk.format = format;
             self.disk.mark_facts_changed();
         }
     }
 
-    /// Filters `nodes` for those that have not reported the current format, and were not declared dead. Data
-    /// that needs this format must wait for them.
-    pub(super) fn with_old_format(
+    /// Whether every other member has reported `format`, or now runs a release with its `feature`.
+    fn all_read(&self, format: DataFormat, feature: Feature) -> bool {
+        let facts = self.facts.facts();
+        let Some(ring) = &facts.ring else { return false };
+        let leavers =
+            facts.active_change().into_iter().flat_map(|(_, previous)| previous.members.keys());
+        // A node that is down may be in the middle of a rollback.
+        let has_feature = |node| self.peers.is_version_fresh(node) && self.supports(node, feature);
+        self.below_format(format, ring.members.keys().chain(leavers).copied())
+            .all(|node| node == self.config.me || has_feature(node))
+    }
+
+    /// Filters `nodes` for those that have not reported `format`, and were not declared dead. Data that needs this
+    /// format must wait for them.
+    fn below_format(
+        &self,
+        format: DataFormat,
+        nodes: impl Iterator<Item = NodeId>,
+    ) -> impl Iterator<Item = NodeId> {
+        let facts = self.facts.facts();
+        let dead = facts.dead();
+        nodes.filter(move |node| facts.format_of(*node) < format && !dead.contains(node))
+    }
+
+    /// Like [`Self::below_format`], for the format of regions, cancellations and conversions.
+    pub(super) fn with_first_format(
         &self,
         nodes: impl Iterator<Item = NodeId>,
     ) -> impl Iterator<Item = NodeId> {
-        let (facts, dead) = (self.facts.facts(), self.facts.facts().dead());
-        nodes.filter(move |node| {
-            facts.format_of(*node) < DataFormat::CURRENT && !dead.contains(node)
-        })
+        self.below_format(DataFormat::SECOND, nodes)
     }
 
     /// Fails unless every member has reported support for `feature`. A leaving node counts as a member until
@@ -70,7 +80,7 @@ impl Membership {
     pub(super) fn require_regions(&self) -> Result<(), AdminError> {
         self.require_feature(Feature::Regions, |names| AdminError::RegionsUnsupported { names })?;
         let names =
-            self.names_of(self.with_old_format(self.member_ring()?.members.keys().copied()));
+            self.names_of(self.with_first_format(self.member_ring()?.members.keys().copied()));
         if names.is_empty() { Ok(()) } else { Err(AdminError::OldFormat { names }) }
     }
 
@@ -100,14 +110,19 @@ impl Membership {
             || facts.buckets.values().any(|fact| fact.mutable.quorum.region_confirms.is_some());
         check(Feature::Regions, uses_regions, |names| AdminError::RegionsUnsupported { names })?;
         // Older releases ignore the ranks of collections, and would hide or delete the values that won over them.
-        let may_have_ranks = facts.uses_types && self.disk.format >= DataFormat::CURRENT;
-        let needs_format = has_cancelled || may_have_ranks;
-        check(Feature::CurrentFormat, needs_format, |names| AdminError::FormatUnsupported {
+        let may_have_ranks = facts.uses_types && self.disk.format >= DataFormat::SECOND;
+        let needs_second = has_cancelled || may_have_ranks;
+        check(Feature::SecondFormat, needs_second, |names| AdminError::FormatUnsupported {
             names,
         })?;
+        // Any value may have been renewed, and older releases can't decode it then.
+        let needs_third = self.disk.format >= DataFormat::THIRD;
+        check(Feature::ThirdFormat, needs_third, |names| AdminError::FormatUnsupported { names })?;
         // A joiner may have stopped before this node heard its version.
-        let unknown = self.with_old_format(joining).filter(|&node| self.version_of(node).is_none());
-        let names = self.names_of(unknown.filter(|_| uses_regions || needs_format));
+        let format = self.disk.format.max(DataFormat::SECOND);
+        let unknown =
+            self.below_format(format, joining).filter(|&node| self.version_of(node).is_none());
+        let names = self.names_of(unknown.filter(|_| uses_regions || needs_second || needs_third));
         if names.is_empty() { Ok(()) } else { Err(AdminError::VersionUnknown { names }) }
     }
 
@@ -121,13 +136,13 @@ impl Membership {
         let facts = self.facts.facts();
         let Some(theirs) = &delta.ring else { return false };
         let is_at_risk = facts.ring.as_ref().map_or(!theirs.removed.contains(&from), |ours| {
-            self.disk.format >= DataFormat::CURRENT
+            self.disk.format >= DataFormat::SECOND
                 && theirs.version > ours.version
                 && !ours.members.contains_key(&from)
         });
         is_at_risk
             && !theirs.members.contains_key(&from)
-            && facts.format_of(from).max(delta.format_of(from)) < DataFormat::CURRENT
+            && facts.format_of(from).max(delta.format_of(from)) < DataFormat::SECOND
     }
 
     pub(super) fn names_of(&self, nodes: impl Iterator<Item = NodeId>) -> Vec<String> {

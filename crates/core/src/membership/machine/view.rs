@@ -40,7 +40,7 @@ impl Membership {
             uses_types: self.facts.facts().uses_types,
             feature_levels: Arc::clone(&self.peers.older_versions),
             format: self.disk.facts.format,
-            all_upgraded: self.facts.facts().are_all_upgraded(),
+            common_format: self.facts.facts().common_format(),
             clock: self.cluster_clock(),
             system_clocks: Some(Arc::clone(self.clocks.measurements())),
             dissenting_clock: self.clock_dissent(),
@@ -138,8 +138,8 @@ fn views_equal(a: &View, b: &View) -> bool {
     (version(a), a.region) == (version(b), b.region)
         && a.suspected == b.suspected
         && (a.clock, a.dissenting_clock, a.clock_lag) == (b.clock, b.dissenting_clock, b.clock_lag)
-        && (a.set_back_from, a.format, a.all_upgraded)
-            == (b.set_back_from, b.format, b.all_upgraded)
+        && (a.set_back_from, a.format, a.common_format)
+            == (b.set_back_from, b.format, b.common_format)
         && a.has_reached_only_minority == b.has_reached_only_minority
         && a.system_clocks == b.system_clocks
         && Arc::ptr_eq(&a.feature_levels, &b.feature_levels)

@@ -3,9 +3,8 @@
 use stator_core::feature::DataFormat;
 use stator_core::membership::admin::{AdminRequest, AdminResponse};
 use stator_core::ring::StagedChange;
-use stator_db::Expiry;
 
-use super::{Drill, add, key, run_drill, run_drill_on};
+use super::{Drill, run_drill, run_drill_on};
 use crate::release::Release;
 
 fn install(drill: &mut Drill, node: usize, release: Release) {
@@ -42,13 +41,24 @@ fn format_rises_only_after_last_upgrade() {
     });
 }
 
-/// It would ignore the ranks of collections.
 #[test]
-fn old_release_cannot_join_upgraded_cluster_with_types() {
+fn format_rises_as_far_as_the_oldest_release_reads() {
+    run_drill_on(Release::Third, 3, 8, |drill| {
+        install(drill, 0, Release::Current);
+        install(drill, 1, Release::Fourth);
+        install(drill, 2, Release::Current);
+        assert_eq!(formats(drill), [DataFormat::SECOND; 3]);
+        install(drill, 1, Release::Current);
+        assert_eq!(formats(drill), [DataFormat::THIRD; 3]);
+    });
+}
+
+/// It would ignore the ranks of collections, or fail to decode renewed values.
+#[test]
+fn old_release_cannot_join_upgraded_cluster() {
     run_drill(3, 8, |drill| {
-        drill.world.send_admin_request(0, AdminRequest::EnableTypes);
-        drill.update(0, &key("default", "count"), add(1), Expiry::Never);
-        for (release, members) in [(Release::Third, 3), (Release::Current, 4)] {
+        for (release, members) in [(Release::Third, 3), (Release::Fourth, 3), (Release::Current, 4)]
+        {
             install(drill, 3, release);
             drill.commit(0, None, StagedChange::Rebalance(drill.world.layout.ring.version));
             drill.wait(30);

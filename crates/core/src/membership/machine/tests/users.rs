@@ -172,11 +172,17 @@ fn token_revoked_during_split_stays_revoked() {
 }
 
 /// An old version ignores permissions, so it would allow every request.
+/// A cluster that a current node has founded admits no old one, so a member only begins to announce an old release.
+fn with_last_node_old(count: u64) -> World {
+    let mut world = World::cluster(1, count);
+    world.old_nodes.insert(id(count));
+    world.run(Duration::from_secs(5));
+    world
+}
+
 #[test]
 fn adding_user_requires_support_on_all_members() {
-    let mut world = World::new(1);
-    world.old_nodes.insert(id(3));
-    world.grow_to(3);
+    let mut world = with_last_node_old(3);
     let is_too_old = |error: &AdminError| {
         *error == AdminError::UsersUnsupported { names: vec!["n3".to_owned()] }
     };
@@ -195,9 +201,7 @@ fn old_leaver_blocks_features_until_it_is_stopped() {
     let is_too_old = |error: &AdminError| {
         *error == AdminError::UsersUnsupported { names: vec!["n4".to_owned()] }
     };
-    let mut world = World::new(1);
-    world.old_nodes.insert(id(4));
-    world.grow_to(4);
+    let mut world = with_last_node_old(4);
     world.stalled_nodes.insert(id(4));
     assert!(
         world.call(id(1), AdminRequest::Stage { node: id(4), change: StagedChange::Leave }).is_ok()
@@ -252,9 +256,7 @@ fn old_node_cannot_replace_member_of_cluster_with_users() {
 #[test]
 fn types_require_full_upgrade_and_block_old_joiners() {
     let is_too_old = |error: &AdminError| matches!(error, AdminError::TypesUnsupported { .. });
-    let mut world = World::new(1);
-    world.old_nodes.insert(id(2));
-    world.grow_to(2);
+    let mut world = with_last_node_old(2);
     assert_refused(&world.call(id(1), AdminRequest::EnableTypes), is_too_old);
     world.kill(id(2));
     world.old_nodes.clear();
