@@ -180,7 +180,7 @@ impl Dataset {
         let bytes = vec![0; self.plan.value_size.max].into();
         let content = Content::Value(Value { bytes, metadata: Metadata::default() });
         let dot = Dot { actor: ActorId::new(1), counter: 1 << 10 };
-        let sibling = Sibling { dot, stamp: Stamp::default(), content };
+        let sibling = Sibling::new(dot, Stamp::default(), content);
         let mut state = ObjectState::default();
         state.write(ConflictRule::Siblings, &context::Context::default(), sibling);
         Ok((objects * (BUCKET.len() + key_name(0).len() + state.encode().len())) as u64)

@@ -31,6 +31,7 @@ fn write(state: &mut ObjectState, actor: u64) {
         dot: Dot { actor, counter: state.vector().get(actor) + 1 },
         stamp: Stamp::at(WallTime::from_millis(1_790_000_000_000)),
         content,
+        renewal: None,
     };
     state.write(ConflictRule::Siblings, &Context::from_state(state), sibling);
 }

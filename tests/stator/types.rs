@@ -279,6 +279,22 @@ fn typed_objects_survive_backup_and_export() {
 }
 
 #[test]
+fn plain_value_is_renewed_until_it_is_deleted() {
+    let (_dir, node) = Node::standalone(&[]);
+    let path = "/v1/kv/b/session";
+    let renew = || node.send(&Request::new("POST", format!("{path}?renew=2099-01-01T00:00:00Z")));
+    node.send(&Request::put(path, "ann").header("Stator-TTL", "3600"));
+    let context = node.send(&Request::get(path)).header("stator-context").expect("a context");
+    wait_until("the format is raised", || (renew().status == 204).then_some(()));
+    let renewed = node.send(&Request::get(path));
+    assert_eq!(renewed.body, b"ann"[..]);
+    assert!(renewed.header("stator-expires").is_some_and(|at| at.starts_with("2099-01-01")));
+    let delete = Request::new("DELETE", path).header("Stator-Context", &context);
+    assert_eq!(node.send(&delete).status, 204);
+    assert_eq!([node.send(&Request::get(path)).status, renew().status], [404; 2]);
+}
+
+#[test]
 fn emptied_set_cannot_be_renewed() {
     let (_dir, node) = Node::standalone(&[]);
     let post = |query: &str, body: &str| {

@@ -49,7 +49,7 @@ pub enum Error {
     #[error("there is no such object, or it has expired")]
     NotFound,
     #[error(
-        "renew is for a typed object or a strong key, and this is neither: put the value again with Stator-TTL"
+        "a plain value can be renewed only once all nodes are upgraded: until then, put it again with Stator-TTL"
     )]
     NotRenewable,
     #[error("only sets and maps have members: leave out member=, limit= and after=")]

@@ -14,6 +14,7 @@
 //! ranks        a sorted set by score and by position
 //! strong       read-modify-write of a strong key, on a draft
 //! typed        the rows of a typed object in a bucket that is not strong
+//! renewal      sets the expiry of a plain or typed value
 //! regions      confirms the rows that a request has only read
 //! session      read-your-writes and monotonic reads
 //! rescue       restores a removed node's rows
@@ -38,6 +39,7 @@ mod node;
 mod objects;
 mod ranks;
 mod regions;
+mod renewal;
 mod rescue;
 mod scan;
 mod session;

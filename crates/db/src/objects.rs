@@ -42,7 +42,7 @@ pub enum Mutation {
     Delete,
     /// Increments a counter. The expiry applies only if the counter is new.
     Add(Amount, Expiry),
-    /// Sets when a typed object or a strong key expires.
+    /// Sets when the object expires.
     Renew(Option<WallTime>),
     Update(Update, Expiry),
 }
@@ -294,26 +294,6 @@ impl Db<'_> {
             return Err(Error::invalid("a typed object has no metadata: put it into a field"));
         }
         self.parse(&value.bytes, json::read).await
-    }
-
-    async fn renew(
-        &self,
-        key: &ObjectKey,
-        expires_at: Option<WallTime>,
-    ) -> Result<PutResponse, Error> {
-        let (object, now) = (TypedObject::read(self, key).await?, self.now());
-        self.check_undisputed(&object.reply.state)?;
-        if object.is_empty_collection().await? {
-            return Err(Error::NotFound);
-        }
-        if object.head.live(now).is_none() {
-            return Err(if object.has_plain_value() {
-                Error::NotRenewable
-            } else {
-                Error::NotFound
-            });
-        }
-        typed::expire(self, key, expires_at).await
     }
 }
 

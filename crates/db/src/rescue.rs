@@ -95,7 +95,9 @@ pub enum RescueConflict {
     OtherType,
     #[error("its value depends on last-write-wins: rescue it into a bucket with conflicts=lww")]
     OtherRule,
-    #[error("older members can't merge it beside an expired counter, set or map: upgrade them")]
+    #[error(
+        "older members can't merge a renewed value, or one beside an expired counter, set or map: upgrade them"
+    )]
     OldMembers,
     #[error(
         "its bucket's drop count is {theirs} there and {ours} here: rescue it into a new cluster, after creating and dropping the bucket until the counts match"
@@ -265,6 +267,9 @@ impl Db<'_> {
         }
         if !verdict::has_unseen_write(&row.state, current) {
             return self.judge_unmerged(key, &row.state, reply).await;
+        }
+        if row.state.newest_renewal().is_some() && !self.can_renew_plain() {
+            return Ok(RescueOutcome::Conflict(RescueConflict::OldMembers));
         }
         let rule = self.node.view().bucket(key.bucket()).fixed.conflicts.max(current.rule());
         let Some(state) = verdict::with_rule(&row.state, rule) else {

@@ -25,7 +25,7 @@ use stator_core::types::{
 
 pub use self::update::UpdateOutcome;
 pub(crate) use self::update::{
-    check_insertion, check_put_kind, expire, insert_as_sibling, put, retry, trim, update,
+    check_insertion, check_put_kind, insert_as_sibling, put, retry, trim, update,
 };
 use crate::budget::NESTED_BYTES;
 use crate::{Db, Error, MEMBER_BYTES, json};

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use stator_core::feature::Feature;
-use stator_core::object::context::SealedContext;
 use stator_core::object::{Content, Metadata, ObjectKey, ObjectState, Value};
 use stator_core::protocol::request::{
     GetResponse, NewValue, Operation, Precedence, RequestError, Response, StrongOutcome,
@@ -23,23 +22,20 @@ pub struct Lookup {
     /// omitted.
     pub value: Option<Value>,
     seen: Seen,
-    /// Whether a key without a value may get an earlier one back. For example, a renewal that the read has missed
-    /// revives an expired value, and the next insertion reveals the members of an interrupted change of type.
-    may_return: bool,
     _reservation: Option<RequestBudget>,
 }
 
 #[derive(Clone, Debug)]
 enum Seen {
-    Plain(Option<SealedContext>),
+    Missing,
+    Plain(Box<GetResponse>),
     Typed(Box<GetResponse>),
     Strong(Revision),
 }
 
 impl Lookup {
     /// The result for an invalid key, which can't exist.
-    pub const MISSING: Self =
-        Self { value: None, seen: Seen::Plain(None), may_return: false, _reservation: None };
+    pub const MISSING: Self = Self { value: None, seen: Seen::Missing, _reservation: None };
 
     pub fn expires_at(&self) -> Option<WallTime> {
         self.value.as_ref()?.metadata.expires_at
@@ -57,15 +53,12 @@ impl Db<'_> {
         self.check_quorum(key)?;
         let scope = self.budget.scope();
         let db = self.with_budget(&scope);
-        let response = db.read(|| self.read_operation(key, true)).await?;
-        let may_return =
-            matches!(&response, Response::Get(reply) if may_return(&reply.state, self.now()));
-        let (value, seen) = match response {
+        let (value, seen) = match db.read(|| self.read_operation(key, true)).await? {
             Response::Get(reply) if is_typed(&reply.state) => {
                 Box::pin(db.find_typed(key, *reply)).await?
             }
-            Response::Get(mut reply) => {
-                (take_newest(&mut reply.state, || self.now()), Seen::Plain(reply.context))
+            Response::Get(reply) => {
+                (take_newest(&mut reply.state.clone(), || self.now()), Seen::Plain(reply))
             }
             Response::Strong(response) => {
                 let StrongOutcome::State(state) = response.outcome else {
@@ -76,7 +69,7 @@ impl Db<'_> {
             }
             _ => return Err(Error::UnexpectedResponse),
         };
-        Ok(Lookup { value, seen, may_return, _reservation: Some(scope) })
+        Ok(Lookup { value, seen, _reservation: Some(scope) })
     }
 
     /// Reads a key's value without the context needed to write it back. Its memory stays reserved until the
@@ -146,8 +139,8 @@ impl Db<'_> {
             Seen::Strong(revision) => {
                 return self.write_unless_changed(&key, revision, content.into()).await;
             }
-            Seen::Plain(context) => context,
-            Seen::Typed(head) => head.context,
+            Seen::Missing => None,
+            Seen::Plain(row) | Seen::Typed(row) => row.context,
         };
         self.put_row(key, context, content.into(), Precedence::Newest).await.map(drop)
     }
@@ -165,14 +158,13 @@ impl Db<'_> {
             result => result?,
         };
         let exists = current.value.is_some();
-        if !exists && !current.may_return {
-            return Ok(false);
-        }
+        let needs_write = |row: &GetResponse| exists || may_return(&row.state, self.now());
         let context = match current.seen {
             // This also deletes a newer value that the read has missed.
-            Seen::Plain(context) => context,
+            Seen::Plain(row) if needs_write(&row) => row.context,
             // A context can't record how many increments were seen, so the coordinator reads first.
-            _ => None,
+            Seen::Typed(row) if needs_write(&row) => None,
+            _ => return Ok(false),
         };
         self.delete(key, context).await.map(|_| exists)
     }
@@ -180,12 +172,13 @@ impl Db<'_> {
     /// Deletes the value that was read as `current`. A later write survives.
     pub async fn remove_observed(&self, key: ObjectKey, current: Lookup) -> Result<(), Error> {
         match current.seen {
+            Seen::Missing => Ok(()),
             _ if current.value.is_none() => Ok(()),
             Seen::Strong(revision) => {
                 self.write_unless_changed(&key, revision, Change::Delete).await
             }
-            Seen::Plain(context) => self
-                .put_row(key, context, NewValue::Tombstone, Precedence::AboveSeen)
+            Seen::Plain(row) => self
+                .put_row(key, row.context, NewValue::Tombstone, Precedence::AboveSeen)
                 .await
                 .map(drop),
             Seen::Typed(head) if self.node.view().all_support(Feature::ConditionalRemovals) => {
@@ -213,20 +206,25 @@ impl Db<'_> {
             return self.remove_observed(key, current).await.map(|()| true);
         }
         let Some(mut value) = current.value else { return Ok(false) };
-        match current.seen {
+        let result = match current.seen {
+            Seen::Missing => return Ok(false),
             Seen::Strong(revision) => {
-                self.write_if(&key, Condition::Unchanged(revision), Change::Expire(expires_at))
-                    .await
+                let condition = Condition::Unchanged(revision);
+                return self.write_if(&key, condition, Change::Expire(expires_at)).await;
             }
-            Seen::Typed(_) => match Box::pin(typed::expire(self, &key, expires_at)).await {
-                Err(Error::NotFound) => Ok(false),
-                result => result.map(|_| true),
-            },
-            Seen::Plain(context) => {
+            Seen::Typed(_) => Box::pin(self.renew_typed(&key, expires_at)).await,
+            Seen::Plain(row) if self.can_renew_plain() => {
+                Box::pin(self.renew_plain(&key, row.seen(), expires_at)).await
+            }
+            // Releases before 0.4.0 need a new version.
+            Seen::Plain(row) => {
                 value.metadata.expires_at = expires_at;
-                let value = NewValue::Value(value);
-                self.put_row(key, context, value, Precedence::AboveSeen).await.map(|_| true)
+                self.put_row(key, row.context, NewValue::Value(value), Precedence::AboveSeen).await
             }
+        };
+        match result {
+            Err(Error::NotFound) => Ok(false),
+            result => result.map(|_| true),
         }
     }
 
@@ -268,7 +266,7 @@ impl Db<'_> {
         let Some(value) = source.value.clone() else { return Ok(false) };
         match &source.seen {
             Seen::Strong(_) => drop(self.write_if(&to, Condition::None, Change::Put(value)).await?),
-            Seen::Plain(_) => {
+            Seen::Missing | Seen::Plain(_) => {
                 self.put_row(to, None, NewValue::Value(value), Precedence::Newest).await?;
             }
             Seen::Typed(head) => {
@@ -340,7 +338,8 @@ fn is_typed(state: &ObjectState) -> bool {
     !state.entries().is_empty() && Head::from_state(state).value.is_some()
 }
 
-/// See [`Lookup::may_return`].
+/// Whether a key without a value may get an earlier one back. For example, a renewal that the read has missed revives
+/// an expired value, and the next insertion reveals the members of an interrupted change of type.
 fn may_return(state: &ObjectState, now: WallTime) -> bool {
     Head::from_state(state).has_row_expired(state, now) || has_rival_heads(state)
 }

@@ -69,7 +69,7 @@ mod tests {
     /// Applies a delete that supersedes all of `state`.
     fn with_tombstone(mut state: ObjectState, counter: u64) -> ObjectState {
         let (dot, content) = (dot(counter), Content::Tombstone);
-        let sibling = Sibling { dot, stamp: Stamp::default(), content };
+        let sibling = Sibling::new(dot, Stamp::default(), content);
         state.write(ConflictRule::Siblings, &Context::from_state(&state), sibling);
         state
     }

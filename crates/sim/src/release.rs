@@ -122,11 +122,16 @@ impl Release {
             | ShardMessage::Changes { .. }
             | ShardMessage::ChangesResponse { .. } => Self::Second,
             ShardMessage::ForwardPut { body, .. } if let NewValue::Typed(change) = &body.value => {
-                if matches!(change.edits[..], [Edit::Trim(_) | Edit::ClearSeen]) {
-                    Self::Fourth
-                } else {
-                    Self::Second
+                match change.edits[..] {
+                    [Edit::Renew(_)] => Self::Current,
+                    [Edit::Trim(_) | Edit::ClearSeen] => Self::Fourth,
+                    _ => Self::Second,
                 }
+            }
+            ShardMessage::Replicate { state, .. }
+                if state.decode().is_ok_and(|state| state.newest_renewal().is_some()) =>
+            {
+                Self::Current
             }
             ShardMessage::StrongResponse { result, .. } => match &**result {
                 Ok(_) => Self::Second,

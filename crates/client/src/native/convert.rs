@@ -125,6 +125,7 @@ pub(crate) fn fetched(response: ObjectResponse) -> Fetched {
         dot,
         stamp: Stamp::at(written_at),
         content,
+        renewal: None,
     };
     let siblings: Vec<_> = response.siblings.into_iter().map(to_sibling).collect();
     // The node has already decided which values have expired.

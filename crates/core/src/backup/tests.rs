@@ -45,7 +45,7 @@ fn state_with_write(actor: u64, content: Option<&'static str>) -> EncodedState {
     let value = |bytes: &'static str| Value { bytes: bytes.into(), metadata: Metadata::default() };
     let content = content.map_or(Content::Tombstone, |bytes| Content::Value(value(bytes)));
     let dot = Dot { actor: ActorId::new(actor), counter: 1 };
-    let sibling = Sibling { dot, stamp: Stamp::default(), content };
+    let sibling = Sibling::new(dot, Stamp::default(), content);
     state.write(ConflictRule::Siblings, &Context::default(), sibling);
     EncodedState::from_state(&state)
 }

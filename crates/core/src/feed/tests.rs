@@ -38,8 +38,7 @@ fn spec(prefix: &'static str) -> FeedSpec {
 
 fn state(counter: u64) -> ObjectState {
     let content = Content::Value(Value { bytes: Bytes::new(), metadata: Metadata::default() });
-    let sibling =
-        Sibling { dot: Dot { actor: ActorId::new(1), counter }, stamp: Stamp::default(), content };
+    let sibling = Sibling::new(Dot { actor: ActorId::new(1), counter }, Stamp::default(), content);
     let mut state = ObjectState::default();
     state.write(ConflictRule::Siblings, &Context::default(), sibling);
     state

@@ -4,7 +4,9 @@
 //! state   = format (1 byte, 1) rule (1 byte) vector siblings
 //!         | format (1 byte, 3) rule (1 byte) vector siblings entries       if there are any entries
 //! vector  = count, count × (actor: 8 bytes, counter)
-//! sibling = actor: 8 bytes, counter, stamp: 8 bytes, kind (1 byte: 0 tombstone, 1 value), value?
+//! sibling = actor: 8 bytes, counter, stamp: 8 bytes, content
+//! content = 0 (a tombstone) | 1, value | 2, renewal, value
+//! renewal = stamp: 8 bytes, actor: 8 bytes
 //! value   = expiry (0 = none, else ms + 1), content type, count, count × (name, text), bytes
 //! ```
 //!
@@ -18,6 +20,7 @@ use super::entry::Entry;
 use super::fields::{
     DecodeError, Reader, put_number, put_value, put_vector, read_value, skip_value,
 };
+use super::renewal::Renewal;
 use super::state::{ConflictRule, Content, ObjectState, Sibling};
 use super::strong::StrongState;
 use crate::identity::ActorId;
@@ -28,6 +31,11 @@ use crate::version::Dot;
 pub const FORMAT: u8 = 1;
 /// The format byte of a state with entries.
 const TYPED_FORMAT: u8 = 3;
+
+pub(super) const TOMBSTONE: u8 = 0;
+const VALUE: u8 = 1;
+/// Needs [`crate::feature::DataFormat::THIRD`].
+pub(super) const RENEWED_VALUE: u8 = 2;
 
 impl ObjectState {
     /// Encodes the state in its canonical form.
@@ -126,9 +134,8 @@ impl ObjectState {
             0 => Ok(0),
             // Most objects have one sibling. This case allocates nothing.
             1 => {
-                skip_dot_and_stamp(&mut reader)?;
                 // The expiry of a stripped value is encoded as 1.
-                Ok(u32::from(reader.byte()? == 1 && reader.number()? != 1))
+                Ok(u32::from(skip_to_value(&mut reader)? && reader.number()? != 1))
             }
             _ => decode_and_count(),
         }
@@ -149,8 +156,7 @@ impl ObjectState {
         if reader.count(18)? != 1 {
             return Ok(None);
         }
-        skip_dot_and_stamp(&mut reader)?;
-        Ok((reader.byte()? == 1 && reader.number()? == 0).then_some(vector_len))
+        Ok((skip_to_value(&mut reader)? && reader.number()? == 0).then_some(vector_len))
     }
 
     /// The number of entries in an encoded state's vector.
@@ -213,11 +219,21 @@ fn skip_rule_and_vector(reader: &mut Reader<&[u8]>) -> Result<usize, DecodeError
     Ok(length)
 }
 
+/// Skips the start of a sibling. Returns whether a value follows.
 #[inline]
-fn skip_dot_and_stamp(reader: &mut Reader<&[u8]>) -> Result<(), DecodeError> {
+fn skip_to_value(reader: &mut Reader<&[u8]>) -> Result<bool, DecodeError> {
     reader.fixed_u64()?;
     reader.number()?;
-    reader.fixed_u64().map(drop)
+    reader.fixed_u64()?;
+    match reader.byte()? {
+        RENEWED_VALUE => read_renewal(reader).map(|_| true),
+        kind => Ok(kind == VALUE),
+    }
+}
+
+fn read_renewal(reader: &mut Reader<impl Buf>) -> Result<Renewal, DecodeError> {
+    let stamp = Stamp::from_bits(reader.fixed_u64()?);
+    Ok(Renewal { stamp, actor: ActorId::new(reader.fixed_u64()?) })
 }
 
 fn put_sibling(out: &mut Vec<u8>, sibling: &Sibling) {
@@ -225,10 +241,16 @@ fn put_sibling(out: &mut Vec<u8>, sibling: &Sibling) {
     put_number(out, sibling.dot.counter);
     out.put_u64(sibling.stamp.to_bits());
     let Content::Value(value) = &sibling.content else {
-        out.put_u8(0);
+        out.put_u8(TOMBSTONE);
         return;
     };
-    out.put_u8(1);
+    if let Some(Renewal { stamp, actor }) = sibling.renewal {
+        out.put_u8(RENEWED_VALUE);
+        out.put_u64(stamp.to_bits());
+        out.put_u64(actor.get());
+    } else {
+        out.put_u8(VALUE);
+    }
     put_value(out, value);
 }
 
@@ -238,12 +260,14 @@ fn read_sibling<B: Buf>(
 ) -> Result<Sibling, DecodeError> {
     let dot = Dot { actor: ActorId::new(reader.fixed_u64()?), counter: reader.number()? };
     let stamp = Stamp::from_bits(reader.fixed_u64()?);
-    let content = match reader.byte()? {
-        0 => Content::Tombstone,
-        1 => read_content(reader)?,
+    let kind = reader.byte()?;
+    let renewal = if kind == RENEWED_VALUE { Some(read_renewal(reader)?) } else { None };
+    let content = match kind {
+        TOMBSTONE => Content::Tombstone,
+        VALUE | RENEWED_VALUE => read_content(reader)?,
         _ => return Err(DecodeError::NotCanonical("an unknown kind of sibling")),
     };
-    Ok(Sibling { dot, stamp, content })
+    Ok(Sibling { dot, stamp, content, renewal })
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use std::fmt;
 
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::codec::{RENEWED_VALUE, TOMBSTONE};
 use super::fields::take_varint;
 use super::hex::Hex;
 use super::name::ObjectKey;
@@ -93,8 +94,12 @@ fn condense(encoded: &[u8]) -> Option<Vec<u8>> {
         cursor.skip(8)?;
         cursor.number()?;
         cursor.skip(8)?;
-        if cursor.skip(1)? == [0] {
-            continue;
+        match cursor.skip(1)? {
+            [TOMBSTONE] => continue,
+            [RENEWED_VALUE] => {
+                cursor.skip(16)?;
+            }
+            _ => {}
         }
         cursor.number()?;
         cursor.text()?;

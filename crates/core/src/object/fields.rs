@@ -134,6 +134,11 @@ impl<B: Buf> Reader<B> {
         Ok(count as usize)
     }
 
+    #[inline]
+    pub(crate) fn expiry(&mut self) -> Result<Option<WallTime>, DecodeError> {
+        Ok(self.number()?.checked_sub(1).map(WallTime::from_millis))
+    }
+
     /// Skips a length-prefixed field.
     #[inline]
     fn skip(&mut self) -> Result<(), DecodeError> {
@@ -206,8 +211,13 @@ impl Reader<&[u8]> {
     }
 }
 
+#[inline]
+pub(crate) fn put_expiry(out: &mut impl BufMut, expires_at: Option<WallTime>) {
+    put_number(out, expires_at.map_or(0, |at| at.as_millis().saturating_add(1)));
+}
+
 pub(super) fn put_value(out: &mut impl BufMut, value: &Value) {
-    put_number(out, value.metadata.expires_at.map_or(0, |at| at.as_millis().saturating_add(1)));
+    put_expiry(out, value.metadata.expires_at);
     put_bytes(out, &value.metadata.content_type);
     put_number(out, value.metadata.user.len() as u64);
     for (name, text) in &value.metadata.user {
@@ -223,7 +233,7 @@ pub(super) fn read_value(
     reader: &mut Reader<&[u8]>,
     encoded: &Bytes,
 ) -> Result<Value, DecodeError> {
-    let expires_at = reader.number()?.checked_sub(1).map(WallTime::from_millis);
+    let expires_at = reader.expiry()?;
     let content_type = reader.bytes_of(encoded)?;
     let count = reader.count(2)?;
     let user = if count == 0 { Vec::new() } else { read_user_metadata(reader, encoded, count)? };

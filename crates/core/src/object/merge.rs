@@ -99,7 +99,7 @@ impl ObjectState {
             &other.vector,
             keeps_all,
             |sibling| sibling.dot,
-            Sibling::is_stripped,
+            |ours, theirs| ours.copy_rank() < theirs.copy_rank(),
         );
         let entries = merge_by_dot(
             self.entries,
@@ -108,7 +108,7 @@ impl ObjectState {
             &other.vector,
             false,
             |entry| entry.dot,
-            |_| false,
+            |_, _| false,
         );
         let mut vector = self.vector;
         vector.join(&other.vector);
@@ -117,7 +117,7 @@ impl ObjectState {
         merged
     }
 
-    /// Whether a merge with `other` would leave this state unchanged. Comparing the versions is enough,
+    /// Whether a merge with `other` would leave this state unchanged. Comparing the versions and their renewals is enough,
     /// since a dot names only one value.
     pub fn supersedes(&self, other: &Self) -> bool {
         if other.rule > self.rule || !self.vector.includes(&other.vector) {
@@ -127,12 +127,12 @@ impl ObjectState {
             return self.clone().merge(other.clone()) == *self;
         }
         if self.rule == ConflictRule::LastWriteWins {
-            let rank = |sibling: &Sibling| (sibling.stamp, sibling.dot);
+            let rank = |sibling: &Sibling| (sibling.stamp, sibling.dot, sibling.renewal);
             return other.siblings.iter().map(rank).max() <= self.siblings.iter().map(rank).max();
         }
-        let survives = |ours: &Sibling| {
-            let position = other.siblings.binary_search_by_key(&ours.dot, |theirs| theirs.dot);
-            position.is_ok() || !other.vector.covers(ours.dot)
+        let survives = |ours: &Sibling| match other.sibling(ours.dot) {
+            Some(theirs) => theirs.renewal <= ours.renewal,
+            None => !other.vector.covers(ours.dot),
         };
         // Any other sibling in `other` is covered by this state's vector, and a merge drops it.
         self.siblings.iter().all(survives)
@@ -152,7 +152,7 @@ impl ObjectState {
 }
 
 /// Merges two lists sorted by dot. An item in only one list is kept unless the other side's vector covers it.
-/// A value wins over its stripped copy, so that a single wrong clock can't destroy data (safety rule 25).
+/// Of two copies with one dot, ours stays unless it `loses`.
 fn merge_by_dot<T>(
     ours: Vec<T>,
     our_vector: &VersionVector,
@@ -160,7 +160,7 @@ fn merge_by_dot<T>(
     their_vector: &VersionVector,
     keeps_all: bool,
     dot: impl Fn(&T) -> Dot,
-    is_stripped: impl Fn(&T) -> bool,
+    loses: impl Fn(&T, &T) -> bool,
 ) -> Vec<T> {
     let mut merged = Vec::with_capacity(ours.len().max(theirs.len()));
     let (mut ours, mut theirs) = (ours.into_iter().peekable(), theirs.into_iter().peekable());
@@ -168,8 +168,8 @@ fn merge_by_dot<T>(
         let (next, is_superseded) = match (ours.peek().map(&dot), theirs.peek().map(&dot)) {
             (None, None) => return merged,
             (Some(a), Some(b)) if a == b => {
-                let (own, other) = (ours.next(), theirs.next());
-                (own.filter(|own| !is_stripped(own)).or(other), false)
+                let copies = ours.next().zip(theirs.next());
+                (copies.map(|(own, other)| if loses(&own, &other) { other } else { own }), false)
             }
             (Some(a), Some(b)) if a < b => (ours.next(), their_vector.covers(a)),
             (Some(a), None) => (ours.next(), their_vector.covers(a)),

@@ -5,7 +5,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::entry::{Cell, Entry};
 use super::visible::VersionCounts;
-use super::{Amount, Sketch};
+use super::{Amount, Renewal, Sketch};
 use crate::time::{Stamp, WallTime};
 use crate::version::{Dot, VersionVector};
 
@@ -87,9 +87,15 @@ pub struct Sibling {
     /// only informational in others.
     pub stamp: Stamp,
     pub content: Content,
+    /// The latest change of the value's expiry, if there was one.
+    pub renewal: Option<Renewal>,
 }
 
 impl Sibling {
+    pub const fn new(dot: Dot, stamp: Stamp, content: Content) -> Self {
+        Self { dot, stamp, content, renewal: None }
+    }
+
     /// The value at wall-clock time `at`; none if this is a tombstone, or if the value has expired by then.
     pub fn live(&self, at: WallTime) -> Option<&Value> {
         let Content::Value(value) = &self.content else { return None };
@@ -172,9 +178,7 @@ impl ObjectState {
 
     /// The stamp of the sibling with this dot; the lowest stamp if there is none.
     pub fn stamp_of(&self, dot: Dot) -> Stamp {
-        self.siblings
-            .binary_search_by_key(&dot, |sibling| sibling.dot)
-            .map_or_else(|_| Stamp::default(), |index| self.siblings[index].stamp)
+        self.sibling(dot).map_or_else(Stamp::default, |sibling| sibling.stamp)
     }
 
     /// Removes the values' bytes, for listings. If there are several values, each is replaced by its hash, so
@@ -219,7 +223,7 @@ impl ObjectState {
         self.siblings.iter().filter(|sibling| sibling.content != Content::Tombstone).count()
     }
 
-    /// Returns a copy without sibling contents, keeping dots, stamps and the vector. Writes and merges depend
+    /// Returns a copy without sibling contents, keeping dots, stamps, renewals and the vector. Writes and merges depend
     /// only on those (safety rules 4 and 5), so they affect the copy exactly as they affect the full state.
     pub fn without_contents(&self) -> Self {
         let without_content =

@@ -1,6 +1,6 @@
 //! Strips the bytes from expired values (safety rule 25, garbage).
 //!
-//! Each replica *strips* expired values independently. The sibling keeps its dot and stamp, so it still
+//! Each replica *strips* expired values independently. The sibling keeps its dot, stamp and renewal, so it still
 //! replaces older versions. Its expiry becomes 0, so that a reader whose clock is behind does not see an
 //! empty value.
 

@@ -217,11 +217,7 @@ impl StrongState {
         ObjectState {
             rule: ConflictRule::LastWriteWins,
             entries: Vec::new(),
-            siblings: vec![Sibling {
-                dot,
-                stamp: Stamp::at(self.written_at),
-                content: self.content.clone(),
-            }],
+            siblings: vec![Sibling::new(dot, Stamp::at(self.written_at), self.content.clone())],
             vector: VersionVector::from_entries([(dot.actor, dot.counter)]),
         }
     }

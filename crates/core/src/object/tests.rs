@@ -116,7 +116,7 @@ impl World {
         let content = if tombstone { Content::Tombstone } else { value(&number.to_string()) };
         let stamp = Stamp::from_bits(number << 20);
         let state = &mut self.replicas[replica];
-        state.write(self.rule, &context, Sibling { dot, stamp, content });
+        state.write(self.rule, &context, Sibling::new(dot, stamp, content));
         self.ancestors.push(history.clone());
         let context = context.after_put(dot, state);
         let mut new_history = if state.siblings().len() == 1 {
@@ -450,7 +450,7 @@ fn rejects_trailing_bytes() {
 fn sibling(counter: u64, millis: u64) -> Sibling {
     let dot = Dot { actor: ActorId::new(7), counter };
     let stamp = Stamp::at(WallTime::from_millis(millis));
-    Sibling { dot, stamp, content: Content::Tombstone }
+    Sibling::new(dot, stamp, Content::Tombstone)
 }
 
 /// These states can't arise in one cluster, but damage or another cluster may produce them. `supersedes` must
@@ -458,11 +458,7 @@ fn sibling(counter: u64, millis: u64) -> Sibling {
 #[test]
 fn supersedes_agrees_with_merge() {
     let dot = |actor, counter| Dot { actor: ActorId::new(actor), counter };
-    let sibling = |dot: Dot, stamp| Sibling {
-        dot,
-        stamp: Stamp::from_bits(stamp),
-        content: Content::Tombstone,
-    };
+    let sibling = |dot: Dot, stamp| Sibling::new(dot, Stamp::from_bits(stamp), Content::Tombstone);
     let (a, b) = (dot(1, 1), dot(2, 1));
     let vectors = [&[a][..], &[b], &[a, b]];
     let siblings =

@@ -61,8 +61,9 @@ impl Fingerprint {
             dots.chain(state.entries().iter().map(|entry| entry.dot)).fold(0, |hash, dot| {
                 xxh3_64_with_seed(&dot.counter.to_be_bytes(), hash ^ dot.actor.get())
             });
+        let version = dots ^ state.newest_renewal().unwrap_or_default().to_bits();
         let is_typed = state.entries().iter().any(|entry| entry.cell.is_value());
-        Self(Self::with_version(state, dots).0 | u64::from(is_typed))
+        Self(Self::with_version(state, version).0 | u64::from(is_typed))
     }
 
     /// Fingerprints a strong key by its version, because refused writes also change its dot. The expiry is

@@ -234,7 +234,11 @@ impl NewValue {
 
     /// Whether the write adds data, as opposed to only deleting it.
     pub fn needs_space(&self) -> bool {
-        matches!(self, Self::Value(_) | Self::Replacement) || self.bytes() > 0
+        match self {
+            Self::Value(_) | Self::Replacement => true,
+            Self::Tombstone => false,
+            Self::Typed(change) => change.is_renewal() || change.bytes() > 0,
+        }
     }
 }
 

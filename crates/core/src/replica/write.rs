@@ -171,7 +171,7 @@ impl Write<'_> {
         stamps.record(stamp, wall);
         let (dot, entries) = (mint(), state.entries().to_vec());
         let created_at = counter_created_at(&state);
-        state.write(self.rule, &self.context, Sibling { dot, stamp, content });
+        state.write(self.rule, &self.context, Sibling::new(dot, stamp, content));
         if self.context.is_typed || !entries.is_empty() {
             let minter = Minter { next_dot: mint, stamp, wall };
             Change::mark_overwritten(&mut state, entries, created_at, &self.context, minter);
@@ -211,7 +211,9 @@ pub(crate) fn merge_seen(
     change: &Change,
     is_outdated: bool,
 ) -> Result<ObjectState, MintError> {
-    match change.seen.as_ref().filter(|seen| !state.supersedes(&seen.state)) {
+    // A wrong clock may have stripped the value that is to be renewed.
+    let needs_bytes = change.is_renewal() && state.siblings().iter().any(Sibling::is_stripped);
+    match change.seen.as_ref().filter(|seen| needs_bytes || !state.supersedes(&seen.state)) {
         None => Ok(state),
         Some(_) if is_outdated => Err(MintError::Outdated),
         Some(seen) => Ok(state.merge(seen.state.clone())),

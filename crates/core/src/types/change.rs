@@ -13,7 +13,7 @@ use self::editor::Editor;
 use super::{DEDUP_RETENTION, Document, Head, MAX_ENTRIES, Score, TypeError, Update, runs};
 use crate::object::context::Context;
 use crate::object::entry::{put_slot, read_slot};
-use crate::object::fields::{Reader, put_bytes, put_number};
+use crate::object::fields::{Reader, put_bytes, put_expiry, put_number};
 use crate::object::{
     Amount, Cell, ConflictRule, Container, CounterStep, DecodeError, Entry, Generation,
     ObjectState, Sibling, Slot, Writer,
@@ -34,6 +34,7 @@ const WRITE_TAG: u8 = 1;
 const CONFIRM_HEAD_TAG: u8 = 2;
 const TRIM_TAG: u8 = 3;
 const CLEAR_SEEN_TAG: u8 = 4;
+const RENEW_TAG: u8 = 5;
 
 /// A write to one row of a typed object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,19 +70,21 @@ pub enum Edit {
     Clear(Slot),
     /// Writes a cell. For a node's counter step, `total` is the amount to add.
     Write(Slot, Cell),
-    /// Confirms a collection's head with this rank, unless it was removed meanwhile. Needs the current data format.
+    /// Confirms a collection's head with this rank, unless it was removed meanwhile. Needs the second data format.
     ConfirmHead(Container, Stamp),
     /// Clears the row of a sorted set's member, if its score is within these bounds.
     Trim(RangeInclusive<Score>),
     /// Clears a head as it was in [`Change::seen`]. Later updates survive.
     ClearSeen,
+    /// Sets the expiry of the plain values in [`Change::seen`]. Needs the third data format.
+    Renew(Option<WallTime>),
 }
 
 impl Edit {
     fn slot(&self) -> &Slot {
         match self {
             Self::Clear(slot) | Self::Write(slot, _) => slot,
-            Self::ConfirmHead(..) | Self::Trim(_) | Self::ClearSeen => &None,
+            Self::ConfirmHead(..) | Self::Trim(_) | Self::ClearSeen | Self::Renew(_) => &None,
         }
     }
 }
@@ -117,6 +120,21 @@ impl Change {
             && matches!(self.edits[..], [Edit::Clear(None) | Edit::ClearSeen])
     }
 
+    /// Renews the plain values that were read. The row need not be typed.
+    pub fn renewal(seen: Seen, expires_at: Option<WallTime>) -> Self {
+        Self { seen: Some(seen), edits: vec![Edit::Renew(expires_at)], ..Self::default() }
+    }
+
+    /// Sets the expiry of a typed value.
+    pub fn expiry(seen: Seen, expires_at: Option<WallTime>) -> Self {
+        let edits = vec![Edit::Write(None, Cell::Expiry(expires_at))];
+        Self { seen: Some(seen), edits, ..Self::default() }
+    }
+
+    pub const fn is_renewal(&self) -> bool {
+        matches!(self.edits.as_slice(), [Edit::Renew(_)])
+    }
+
     /// Changes nothing, but waits until the put's quorums have a state that was read. The row need not be typed.
     pub fn confirmation(seen: Seen) -> Self {
         Self { seen: Some(seen), ..Self::default() }
@@ -132,7 +150,8 @@ impl Change {
 
     /// Whether the change may replace a head's value, and so must first remove an expired one.
     fn updates_head(&self) -> bool {
-        self.head_stamps.is_none() && !matches!(self.edits[..], [Edit::ConfirmHead(..)])
+        self.head_stamps.is_none()
+            && !matches!(self.edits[..], [Edit::ConfirmHead(..) | Edit::Renew(_)])
     }
 
     fn is_expiry_only(&self) -> bool {
@@ -321,6 +340,7 @@ impl Change {
                     editor.clear_seen();
                     Ok(())
                 }
+                Edit::Renew(expires_at) => editor.renew(*expires_at),
             };
             // Without a quorum read, the error may only mean that this replica is stale.
             result.map_err(|error| if self.seen.is_none() { TypeError::Unsure } else { error })?;
@@ -369,7 +389,7 @@ impl Change {
             out.put_u64(floor.to_bits());
             out.put_u64(since.to_bits());
         }
-        put_number(&mut out, self.expires_at.map_or(0, |at| at.as_millis().saturating_add(1)));
+        put_expiry(&mut out, self.expires_at);
         // The two share a flag, so that older releases can decode it. They ignore it for a collection's head.
         out.put_u8(u8::from(self.integer_only || self.keeps_rank));
         put_number(&mut out, self.edits.len() as u64);
@@ -378,6 +398,10 @@ impl Change {
             match edit {
                 Edit::Clear(_) => out.put_u8(CLEAR_TAG),
                 Edit::ClearSeen => out.put_u8(CLEAR_SEEN_TAG),
+                Edit::Renew(expires_at) => {
+                    out.put_u8(RENEW_TAG);
+                    put_expiry(&mut out, *expires_at);
+                }
                 Edit::Write(_, cell) => {
                     out.put_u8(WRITE_TAG);
                     cell.encode(&mut out);
@@ -414,13 +438,14 @@ impl Change {
                 Stamp::from_bits(reader.fixed_u64()?),
             ));
         }
-        change.expires_at = reader.number()?.checked_sub(1).map(WallTime::from_millis);
+        change.expires_at = reader.expiry()?;
         change.integer_only = reader.flag()?;
         for _ in 0..reader.count(2)? {
             let slot = read_slot(&mut reader)?;
             change.edits.push(match reader.byte()? {
                 CLEAR_TAG => Edit::Clear(slot),
                 CLEAR_SEEN_TAG => Edit::ClearSeen,
+                RENEW_TAG => Edit::Renew(reader.expiry()?),
                 WRITE_TAG => Edit::Write(slot, Cell::decode(&mut reader)?),
                 CONFIRM_HEAD_TAG if let Cell::Head(container) = Cell::decode(&mut reader)? => {
                     Edit::ConfirmHead(container, Stamp::from_bits(reader.fixed_u64()?))

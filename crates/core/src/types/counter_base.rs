@@ -110,7 +110,7 @@ mod tests {
         let content = Content::Value(Value { bytes: text.into(), metadata });
         let dot = Dot { actor: ActorId::new(millis), counter: 1 };
         let (stamp, mut state) = (Stamp::at(WallTime::from_millis(millis)), ObjectState::default());
-        state.write(rule, &Context::default(), Sibling { dot, stamp, content });
+        state.write(rule, &Context::default(), Sibling::new(dot, stamp, content));
         state
     }
 
@@ -177,7 +177,7 @@ mod tests {
             state.write(
                 rule,
                 &Context::from_state(put),
-                Sibling { dot, stamp, content: Content::Tombstone },
+                Sibling::new(dot, stamp, Content::Tombstone),
             );
             assert_eq!(read(&state).0, "102");
         }

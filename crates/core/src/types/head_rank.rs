@@ -130,7 +130,7 @@ mod tests {
     fn put(millis: u64) -> ObjectState {
         let content = Content::Value(Value { bytes: "text".into(), metadata: Metadata::default() });
         let (dot, mut state) = (Dot { actor: ActorId::new(2), counter: 1 }, ObjectState::default());
-        state.write(RULE, &Context::default(), Sibling { dot, stamp: at(millis), content });
+        state.write(RULE, &Context::default(), Sibling::new(dot, at(millis), content));
         state
     }
 

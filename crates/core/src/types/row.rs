@@ -303,7 +303,7 @@ impl Head {
         };
         let mut siblings: Vec<Sibling> = self.independent_siblings(state).cloned().collect();
         if content != Content::Tombstone || siblings.is_empty() {
-            siblings.push(Sibling { dot: newest.dot, stamp: newest.stamp, content });
+            siblings.push(Sibling::new(newest.dot, newest.stamp, content));
         }
         state.with_siblings(siblings)
     }

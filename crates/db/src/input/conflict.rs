@@ -17,7 +17,7 @@ pub(super) enum Effect {
     InsertsMember,
     /// It removes a member, as a newer removal may have done already.
     RemovesMember,
-    /// It sets the expiry of a typed value, which applies to later additions too.
+    /// It sets the expiry of a value, which applies to later additions too.
     Renews,
     /// A plain put or delete. The result is the same as if a newer plain write had followed it.
     Overwrites,
@@ -103,7 +103,7 @@ impl Effect {
         let adds = |edit: &Edit| matches!(edit, Edit::Write(_, cell) if is_addition(cell));
         match change.edits[..] {
             [] | [Edit::ClearSeen | Edit::ConfirmHead(..)] => Self::Harmless,
-            [Edit::Write(None, Cell::Expiry(_))] => Self::Renews,
+            [Edit::Write(None, Cell::Expiry(_)) | Edit::Renew(_)] => Self::Renews,
             [Edit::Write(None, Cell::Member)] => Self::InsertsMember,
             _ if change.removes_member() => Self::RemovesMember,
             _ if change.edits.iter().all(adds) => Self::Adds,
@@ -127,8 +127,12 @@ impl Effect {
             state.siblings().iter().filter(|sibling| cutoffs.is_newer_sibling(sibling)).collect();
         let newer: Vec<_> =
             state.entries().iter().filter(|entry| cutoffs.is_newer_entry(entry)).collect();
-        if newer_plain.is_empty() && newer.is_empty() {
-            return Verdict::Write;
+        let renewal = state.newest_renewal().filter(|&stamp| cutoffs.is_newer(stamp, false));
+        match (self, renewal) {
+            (Self::Renews, Some(stamp)) if stamp > cutoffs.arrived => return Verdict::Yield,
+            (Self::Renews | Self::Modifies, Some(_)) => return Verdict::Refuse,
+            _ if newer_plain.is_empty() && newer.is_empty() => return Verdict::Write,
+            _ => {}
         }
         let all_newer_are = |is_allowed: fn(&Cell) -> bool| {
             newer_plain.is_empty() && newer.iter().all(|entry| is_allowed(&entry.cell))

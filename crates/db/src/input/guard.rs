@@ -471,7 +471,10 @@ fn confirmation(write: &Operation, read: &GetResponse) -> Operation {
 fn written_stamp(response: &Response) -> Option<Stamp> {
     match response {
         Response::Put(put) => match &put.row {
-            Some(row) => Some(ObjectState::decode(row).ok()?.newest_stamp()),
+            Some(row) => {
+                let state = ObjectState::decode(row).ok()?;
+                Some(state.newest_stamp()).max(state.newest_renewal())
+            }
             None => Some(put.context.parse_unverified()?.stamp),
         },
         Response::Strong(response) => match &response.outcome {

@@ -94,7 +94,7 @@ fn unseen_entries<'a>(
 /// Whether `state` contains a write that `other` hasn't seen, ignoring delete markers.
 pub(super) fn has_unseen_write(state: &ObjectState, other: &ObjectState) -> bool {
     unseen_entries(state, other).next().is_some()
-        || state.siblings().iter().any(|sibling| !other.vector().covers(sibling.dot))
+        || state.siblings().iter().any(|sibling| !other.has_seen(sibling))
 }
 
 /// Gives a row its bucket's conflict rule, which may differ in another cluster or after a forced recovery. Returns
@@ -189,7 +189,8 @@ pub(super) fn judge_head(
         if ours.content == theirs.content {
             return (!has_unseen_write(merged, current)).then_some(Known);
         }
-        if !rescued.vector().covers(ours.dot) && are_renewals(ours, theirs) {
+        // Renewals of one version have stamps, which the merge compares.
+        if ours.dot != theirs.dot && !has_replaced(rescued, ours) && are_renewals(ours, theirs) {
             let is_shorter = ours.content != Content::Tombstone && expiry(ours) < expiry(theirs);
             return Some(if is_shorter {
                 Conflict(RescueConflict::OtherExpiry)
@@ -288,7 +289,12 @@ fn has_same_members(head: &Head, other: &Head) -> bool {
     head.value == other.value && head.floor == other.floor
 }
 
-/// Whether both versions may stem from one write. `EXPIRE`, `PERSIST` and `GETDEL` keep that write's time (rule 7), so
+/// Whether a state has seen a version, and no renewal may have followed.
+fn has_replaced(state: &ObjectState, sibling: &Sibling) -> bool {
+    state.vector().covers(sibling.dot) && sibling.renewal.is_none()
+}
+
+/// Whether both versions may stem from one write. `GETDEL`, and `EXPIRE` before 0.4.0, keep that write's time (rule 7), so
 /// their stamps don't show which came last.
 fn are_renewals(ours: &Sibling, theirs: &Sibling) -> bool {
     let bytes = |sibling: &Sibling| sibling.content.clone().into_value().map(|value| value.bytes);

@@ -168,24 +168,6 @@ pub(crate) async fn check_put_kind(
     Ok(())
 }
 
-/// Sets a typed object's expiry. Fails with [`Error::NotFound`] if the object no longer exists when the
-/// change is minted.
-pub(crate) async fn expire(
-    db: &Db<'_>,
-    key: &ObjectKey,
-    expires_at: Option<WallTime>,
-) -> Result<PutResponse, Error> {
-    retry(|| async {
-        let seen = Some(db.get_row(key.clone()).await?.seen());
-        let edits = vec![Edit::Write(None, Cell::Expiry(expires_at))];
-        match put(db, key.clone(), Change { seen, edits, ..Change::default() }).await {
-            Err(Error::Request(RequestError::Type(TypeError::Unsure))) => Err(Error::NotFound),
-            result => result,
-        }
-    })
-    .await
-}
-
 struct Updater<'a> {
     db: &'a Db<'a>,
     key: &'a ObjectKey,
@@ -347,7 +329,7 @@ impl<'a> Updater<'a> {
     async fn reset_expiry(&self, object: &TypedObject<'_>) -> Result<PutResponse, Error> {
         if !self.db.has_format(DataFormat::SECOND) {
             let bucket_expiry = self.db.expires_at(self.key.bucket(), Expiry::Default);
-            return expire(self.db, self.key, bucket_expiry).await;
+            return self.db.renew_typed(self.key, bucket_expiry).await;
         }
         let edits = vec![Edit::Write(None, Cell::Expiry(None))];
         let change = Change { edits, keeps_rank: true, ..self.head_change(object) };

@@ -330,7 +330,7 @@ pub(crate) fn state(versions: impl IntoIterator<Item = Content>) -> ObjectState 
     let mut state = ObjectState::default();
     for (counter, content) in (1..).zip(versions) {
         let dot = Dot { actor: ActorId::new(5), counter };
-        let sibling = Sibling { dot, stamp: Stamp::at(WRITTEN_AT), content };
+        let sibling = Sibling::new(dot, Stamp::at(WRITTEN_AT), content);
         state.write(ConflictRule::Siblings, &Context::default(), sibling);
     }
     state

@@ -21,6 +21,7 @@ mod ranks;
 mod read_errors;
 mod region_clocks;
 mod regions;
+mod renewals;
 mod rescue;
 mod upgrade;
 

@@ -1,14 +1,14 @@
 //! Clients with sliding sessions, and the `expiry` checker (safety rule 25). Each session is created with a
-//! short TTL. Its client then renews it, overwrites it with a plain value after it expires, or abandons it.
-//! At the end of the run, every acknowledged renewal and put must be readable, and no disk may still hold an
-//! abandoned session's value.
+//! short TTL. Its client then renews it, overwrites it with a plain value after it expires, signs out while another
+//! node renews it, or abandons it. At the end of the run, every acknowledged renewal and put must be readable, no
+//! session may be back after its sign-out, and no disk may still hold an abandoned session's value.
 
 use std::time::Duration;
 
 use stator_core::object::{BucketName, Container, Key, ObjectKey};
 use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::types::{Document, Update};
-use stator_db::{Error, Expiry, Node};
+use stator_db::{Error, Expiry, Mutation, Node, Preconditions};
 
 use super::World;
 use super::tasks::{SimulatedNode, read_text};
@@ -19,6 +19,7 @@ use crate::rng::Rng;
 
 const MEAN_INTERVAL: Duration = Duration::from_millis(700);
 const MAX_LIFETIME: Duration = Duration::from_secs(12);
+const RIVAL_RENEWALS: usize = 4;
 const FIELD: &str = "user";
 
 #[derive(Debug)]
@@ -53,6 +54,8 @@ enum FollowUp {
     Renewed,
     /// Overwritten by a plain put without a context after it has expired.
     Overwritten,
+    /// Deleted, while a rival keeps renewing it.
+    SignedOut,
     Abandoned,
 }
 
@@ -74,6 +77,7 @@ impl Sessions {
             FollowUp::Renewed,
             FollowUp::Renewed,
             FollowUp::Overwritten,
+            FollowUp::SignedOut,
             FollowUp::Abandoned,
         ]);
         let lifetime = rng.duration(Duration::from_millis(500), MAX_LIFETIME);
@@ -102,13 +106,24 @@ impl Session {
         match self.follow_up {
             FollowUp::Renewed => db.expire(key.clone(), db.find(&key).await?, None).await,
             FollowUp::Overwritten => db.set(key, "7".into(), Expiry::Never).await.map(|()| true),
+            FollowUp::SignedOut => db.remove(key).await,
             FollowUp::Abandoned => Ok(true),
+        }
+    }
+
+    /// Renews the session several times around its follow-up.
+    async fn keep_renewing(self, node: SimulatedNode) {
+        node.sleep(self.delay).await;
+        for _ in 0..RIVAL_RENEWALS {
+            let renewal = Mutation::Renew(None);
+            // Any outcome is allowed.
+            let _ = node.db().write(self.key.clone(), renewal, Preconditions::default()).await;
         }
     }
 
     const fn expected(&self) -> &'static str {
         match (self.follow_up, self.kind) {
-            (FollowUp::Abandoned, _) => "",
+            (FollowUp::Abandoned | FollowUp::SignedOut, _) => "",
             (FollowUp::Overwritten, _) => "7",
             (FollowUp::Renewed, Kind::Text) => "ann",
             (FollowUp::Renewed, Kind::Counter) => "3",
@@ -128,6 +143,11 @@ impl World {
             self.confirm_random_key(random);
         }
         self.schedule(delay, Event::StartSession);
+        if session.follow_up == FollowUp::SignedOut {
+            let script = session.clone();
+            let rival = self.node_for_task((preferred + 1) % self.nodes.len());
+            self.spawn(rival, |node| script.keep_renewing(node), |_, _| {});
+        }
         let script = session.clone();
         self.spawn(
             self.node_for_task(preferred),
@@ -147,7 +167,7 @@ impl World {
             return false;
         }
         match session.follow_up {
-            FollowUp::Abandoned => true,
+            FollowUp::Abandoned | FollowUp::SignedOut => true,
             // Skew is harmless only in elastic clusters, where membership compares the clocks.
             FollowUp::Renewed if self.is_elastic() => true,
             // With skewed clocks, the minting replica may see the put as preceding the expiry.

@@ -271,6 +271,36 @@ fn concurrent_renewal_never_replaces_clusters() {
 }
 
 #[test]
+fn renewal_with_a_stamp_is_rescued_unless_clusters_is_later() {
+    let upgrade =
+        |node: &mut SingleNode| Arc::make_mut(&mut node.view).common_format = DataFormat::THIRD;
+    // Each case has the cluster's command, how much later it came, and whether the cluster is upgraded.
+    let cases = [
+        ("PING", 100, true, Merged, 60),
+        ("EXPIRE k 10", 0, true, Merged, 60),
+        ("EXPIRE k 10", 100, true, Known, 10),
+        ("GETDEL k", 0, true, Known, -2),
+        ("PING", 100, false, Conflict(RescueConflict::OldMembers), 1_000),
+    ];
+    for (line, delay, is_upgraded, expected, ttl) in cases {
+        let mut pair = Pair::new();
+        upgrade(&mut pair.removed);
+        if is_upgraded {
+            upgrade(&mut pair.cluster);
+        }
+        send(&pair.removed, &["SET k v EX 1000"]);
+        pair.rescue(&head(), DoubtfulPolicy::Skip);
+        pair.removed.state().millis += 10;
+        send(&pair.removed, &["EXPIRE k 50", "EXPIRE k 60"]);
+        pair.cluster.state().millis += delay;
+        send(&pair.cluster, &[line]);
+        let outcome = pair.rescue(&head(), DoubtfulPolicy::Skip);
+        assert_eq!(outcome, expected, "{line} after {delay} ms");
+        assert_eq!(pair.cluster.command(0, "TTL k"), Reply::Integer(ttl), "{line}");
+    }
+}
+
+#[test]
 fn expired_counter_does_not_expire_clusters() {
     let (pair, key) = (Pair::new(), ObjectKey::from_names("likes", "post").expect("a name"));
     let add = |node, expiry| run_now(db(node).update(&key, &Update::add(1.into()), expiry));

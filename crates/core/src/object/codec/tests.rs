@@ -47,7 +47,7 @@ proptest! {
                     let metadata = Metadata { content_type, ..Metadata::default() };
                     Content::Value(Value { bytes: Bytes::from(vec![7; size]), metadata })
                 });
-                Sibling { dot, stamp: Stamp::default(), content }
+                Sibling::new(dot, Stamp::default(), content)
             })
             .collect();
         let (entries, count) = (vector.len(), siblings.len());
@@ -89,8 +89,7 @@ fn count_is_bounded_by_remaining_bytes() {
 
 fn state(rule: ConflictRule, dots: &[(u64, u64)], counters: &[(u64, u64)]) -> ObjectState {
     let dot = |&(actor, counter): &(u64, u64)| Dot { actor: ActorId::new(actor), counter };
-    let sibling =
-        |pair| Sibling { dot: dot(pair), stamp: Stamp::default(), content: Content::Tombstone };
+    let sibling = |pair| Sibling::new(dot(pair), Stamp::default(), Content::Tombstone);
     let entries = counters.iter().map(|&(actor, counter)| (ActorId::new(actor), counter));
     let vector = VersionVector::from_entries(entries);
     ObjectState { rule, siblings: dots.iter().map(sibling).collect(), vector, entries: Vec::new() }

@@ -22,7 +22,7 @@ fn state(puts: Vec<Put>) -> ObjectState {
             Content::Value(Value { bytes: bytes.into(), metadata })
         });
         let dot = Dot { actor: ActorId::new(writer * 7), counter: writer };
-        let sibling = Sibling { dot, stamp: Stamp::from_bits(writer << 20), content };
+        let sibling = Sibling::new(dot, Stamp::from_bits(writer << 20), content);
         state.write(ConflictRule::Siblings, &Context::default(), sibling);
     }
     state

@@ -81,7 +81,7 @@ impl StrongState {
         let dot = Dot { actor: ActorId::new(self.written_at.as_millis()), counter: 1 };
         let (stamp, content) = (Stamp::at(self.written_at), self.content.clone());
         ObjectState {
-            siblings: vec![Sibling { dot, stamp, content }],
+            siblings: vec![Sibling::new(dot, stamp, content)],
             vector: VersionVector::from_entries([(dot.actor, dot.counter)]),
             ..ObjectState::default()
         }

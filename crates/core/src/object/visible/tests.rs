@@ -19,7 +19,7 @@ fn state(contents: impl IntoIterator<Item = Content>) -> ObjectState {
     let mut state = ObjectState::default();
     for (counter, content) in (1..).zip(contents) {
         let dot = Dot { actor: ActorId::new(3), counter };
-        let sibling = Sibling { dot, stamp: Stamp::at(NOW), content };
+        let sibling = Sibling::new(dot, Stamp::at(NOW), content);
         state.write(ConflictRule::Siblings, &Context::default(), sibling);
     }
     state

@@ -30,7 +30,7 @@ const ROUND_DURATION: Duration = Duration::from_secs(50);
 fn deleted(mut before: ObjectState, actor: u64) -> ObjectState {
     let context = Context::from_state(&before);
     let dot = Dot { actor: ActorId::new(actor), counter: 1 };
-    let tombstone = Sibling { dot, stamp: Stamp::default(), content: Content::Tombstone };
+    let tombstone = Sibling::new(dot, Stamp::default(), Content::Tombstone);
     before.write(ConflictRule::Siblings, &context, tombstone);
     before
 }
@@ -217,11 +217,7 @@ fn retired_actors_are_pruned_on_all_owners() {
         let context = Context::from_state(&state);
         let dot = Dot { actor: ActorId::new(actor), counter: 3 };
         let content = state_with_write(1, Bytes::from_static(b"new")).siblings()[0].content.clone();
-        state.write(
-            ConflictRule::Siblings,
-            &context,
-            Sibling { dot, stamp: Stamp::default(), content },
-        );
+        state.write(ConflictRule::Siblings, &context, Sibling::new(dot, Stamp::default(), content));
     }
     assert_eq!(state.vector().len(), 11);
     let mut world = three_owners_with(&EncodedState::from_state(&state), 5);

@@ -30,7 +30,7 @@ fn state(
     let mut state = ObjectState::default();
     let write = |state: &mut ObjectState, actor, seen: &Context| {
         let dot = Dot { actor: ActorId::new(actor), counter: 1 };
-        let sibling = Sibling { dot, stamp: Stamp::default(), content: content.clone() };
+        let sibling = Sibling::new(dot, Stamp::default(), content.clone());
         state.write(ConflictRule::Siblings, seen, sibling);
     };
     for actor in superseded {

@@ -35,7 +35,7 @@ impl SingleNode {
         let Driver { shard, disk, .. } = &mut driver;
         let (mut state, mut out) = (ObjectState::default(), Effects::new());
         let dot = Dot { actor: ActorId::new(7), counter: 1 };
-        let tombstone = Sibling { dot, stamp: Stamp::default(), content: Content::Tombstone };
+        let tombstone = Sibling::new(dot, Stamp::default(), Content::Tombstone);
         state.write(ConflictRule::Siblings, &Context::default(), tombstone);
         let state = EncodedState::from_state(&state);
         let waiter = Waiter::Coordinator(RequestId::new(0, 1));

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use super::{Change, Minter};
 use crate::object::context::Context;
 use crate::object::{
-    Amount, Cell, ConflictRule, Container, Content, Entry, ObjectState, Sibling, Slot, Writer,
+    Amount, Cell, ConflictRule, Container, Content, Entry, ObjectState, Renewal, Sibling, Slot,
+    Writer,
 };
 use crate::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
 use crate::types::counter_base::{counter_base, origin};
@@ -172,6 +173,13 @@ impl<'a, 'm> Editor<'a, 'm> {
         }
     }
 
+    pub(super) fn renew(&mut self, expires_at: Option<WallTime>) -> Result<(), TypeError> {
+        let seen = self.change.seen.as_ref().ok_or(TypeError::Unsure)?;
+        let renewal = Renewal { stamp: self.minter.stamp, actor: (self.minter.next_dot)().actor };
+        let is_renewed = self.state.renew(&seen.state, expires_at, renewal, self.minter.wall);
+        if is_renewed { Ok(()) } else { Err(TypeError::Unsure) }
+    }
+
     pub(super) fn trim(&mut self, bounds: &RangeInclusive<Score>) {
         if self.row().value(None).is_some_and(|value| bounds.contains(&Score::from_value(&value))) {
             self.clear(None);
@@ -182,8 +190,7 @@ impl<'a, 'm> Editor<'a, 'm> {
         if self.state.siblings().iter().any(|sibling| sibling.content != Content::Tombstone) {
             // Stamp the tombstone just above the plain value, so that it doesn't undo concurrent writes.
             let stamp = self.state.overwritten_up_to().unwrap_or_default().next();
-            let tombstone =
-                Sibling { dot: (self.minter.next_dot)(), stamp, content: Content::Tombstone };
+            let tombstone = Sibling::new((self.minter.next_dot)(), stamp, Content::Tombstone);
             let context = Context { vector: self.state.vector().clone(), ..Context::default() };
             self.state.write_keeping_entries(&context, tombstone);
             self.state.drop_tombstones();

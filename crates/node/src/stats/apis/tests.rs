@@ -21,7 +21,7 @@ fn get_response(versions: impl IntoIterator<Item = Content>) -> GetResponse {
     let mut state = ObjectState::default();
     for (counter, content) in (1..).zip(versions) {
         let dot = Dot { actor: ActorId::new(5), counter };
-        let sibling = Sibling { dot, stamp: Stamp::at(NOW), content };
+        let sibling = Sibling::new(dot, Stamp::at(NOW), content);
         state.write(ConflictRule::Siblings, &Context::default(), sibling);
     }
     let digest = ObjectDigest::new([0; 16]);

@@ -78,7 +78,7 @@ impl FakeStore {
             ConflictRule::Siblings
         };
         let state = self.objects.entry(key.clone()).or_default();
-        state.write(rule, &Context::default(), Sibling { dot, stamp, content });
+        state.write(rule, &Context::default(), Sibling::new(dot, stamp, content));
         let versions = state.count_visible(WRITTEN_AT).if_multiple();
         Response::Put(PutResponse {
             context: sealed(),

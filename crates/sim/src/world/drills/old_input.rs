@@ -244,6 +244,19 @@ fn late_increment_and_expiry_run_beside_newer_increments() {
 }
 
 #[test]
+fn late_expiry_yields_to_newer_renewal() {
+    run_drill(3, 1, |drill| {
+        drill.run_pipeline(0, pipeline(0, &["SET a first EX 99", "SET b first", "SET c first"]));
+        let old = ["EXPIRE a 1", "EXPIRE b 0", "EXPIRE c 99", "EXPIRE c 1"];
+        let replies = drill.overtake(0, &old, &["PERSIST a", "EXPIRE b 99"]);
+        assert_eq!(replies, ["1", "refused", "1", "1"]);
+        drill.wait(5);
+        let reads = pipeline(0, &["GET a", "GET b", "GET c"]);
+        assert_eq!(drill.run_pipeline(2, reads), ["first", "first", "nil"]);
+    });
+}
+
+#[test]
 fn writes_after_a_slow_flush_yield_only_to_others() {
     let pairs: Vec<_> = (0..3000).map(|number| format!("k{number} first")).collect();
     let fill = format!("MSET {}", pairs.join(" "));

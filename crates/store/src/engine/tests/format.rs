@@ -21,7 +21,7 @@ fn object(number: u16) -> (Bytes, Bytes) {
     let value =
         Value { bytes: number.to_be_bytes().repeat(400).into(), metadata: Metadata::default() };
     let dot = Dot { actor: ActorId::new(1), counter: 1 };
-    let sibling = Sibling { dot, stamp: Stamp::default(), content: Content::Value(value) };
+    let sibling = Sibling::new(dot, Stamp::default(), Content::Value(value));
     let mut state = ObjectState::default();
     state.write(ConflictRule::Siblings, &Context::default(), sibling);
     (key.store_key().as_bytes().clone(), state.encode())

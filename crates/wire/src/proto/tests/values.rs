@@ -107,7 +107,7 @@ pub(super) fn object_state() -> BoxedStrategy<ObjectState> {
             for (actor, counter, stamp, content) in writes {
                 let dot = Dot { actor: ActorId::new(actor), counter };
                 if !state.vector().covers(dot) {
-                    state.write(rule, &Context::default(), Sibling { dot, stamp, content });
+                    state.write(rule, &Context::default(), Sibling::new(dot, stamp, content));
                 }
             }
             state

@@ -17,7 +17,7 @@ pub(crate) fn legacy_object(
     let value = Value { bytes: text.into(), metadata };
     let content = if text.is_empty() { Content::Tombstone } else { Content::Value(value) };
     let dot = Dot { actor: ActorId::new(actor), counter: 1 };
-    let sibling = Sibling { dot, stamp: Stamp::at(WallTime::from_millis(actor)), content };
+    let sibling = Sibling::new(dot, Stamp::at(WallTime::from_millis(actor)), content);
     let mut object = ObjectState::default();
     object.write(ConflictRule::Siblings, &Context::default(), sibling);
     object

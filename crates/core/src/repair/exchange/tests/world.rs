@@ -70,7 +70,7 @@ pub(crate) fn state_with_write(actor: u64, bytes: Bytes) -> ObjectState {
     let mut state = ObjectState::default();
     let content = Content::Value(Value { bytes, metadata: Metadata::default() });
     let dot = Dot { actor: ActorId::new(actor), counter: 1 };
-    let sibling = Sibling { dot, stamp: Stamp::default(), content };
+    let sibling = Sibling::new(dot, Stamp::default(), content);
     state.write(ConflictRule::Siblings, &crate::object::context::Context::default(), sibling);
     state
 }

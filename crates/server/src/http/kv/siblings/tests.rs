@@ -8,7 +8,7 @@ use super::*;
 fn sibling(bytes: &[u8]) -> Sibling {
     let value = Value { bytes: Bytes::copy_from_slice(bytes), metadata: Metadata::default() };
     let dot = Dot { actor: ActorId::new(1), counter: 1 };
-    Sibling { dot, stamp: Stamp::default(), content: Content::Value(value) }
+    Sibling::new(dot, Stamp::default(), Content::Value(value))
 }
 
 #[test]

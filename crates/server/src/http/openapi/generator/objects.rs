@@ -180,9 +180,9 @@ fn precondition_failed() -> ResponseBuilder {
 fn add() -> OperationBuilder {
     let base = operation(
         "objects",
-        "Adds to a number, updates a typed object, or renews a lease.",
-        "With `add`, `renew` or a body. An update creates the object if there is none. `renew` is for typed objects \
-         and strong keys. Outside strong buckets, `Idempotency-Key` makes increments count once.",
+        "Adds to a number, updates a typed object, or renews a value.",
+        "With `add`, `renew` or a body. An update creates the object if there is none. `renew` never brings back \
+         a deleted value. Outside strong buckets, `Idempotency-Key` makes increments count once.",
     )
     .request_body(Some(
         RequestBodyBuilder::new()
