@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 	"net/http"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -97,6 +98,20 @@ func (b *Bucket[T]) Delete(ctx context.Context, key string, options ...WriteOpti
 		_, err = b.write(ctx, http.MethodDelete, key, nil, collected)
 	}
 	return err
+}
+
+// Expire lets a key's value expire after ttl, which is rounded up to whole seconds. It returns false if the key has
+// no value. A deleted value never returns.
+func (b *Bucket[T]) Expire(ctx context.Context, key string, ttl time.Duration) (bool, error) {
+	seconds, err := ttlSeconds(ttl)
+	if err != nil {
+		return false, err
+	}
+	_, err = b.send(ctx, key, query{"renew": strconv.FormatInt(seconds, 10)}, request{method: http.MethodPost})
+	if hasCode(err, "not-found") || errors.Is(err, ErrConditionFailed) {
+		return false, nil
+	}
+	return err == nil, err
 }
 
 // Update reads a key, merges its siblings, and stores and returns the result of change. If the key is missing,

@@ -222,6 +222,9 @@ class Bucket:
     def delete(self, key, **options):
         self.call("delete", key=key, **options)
 
+    def expire(self, key, ttl):
+        return self.call("expire", key=key, ttl=ttl)
+
     def update(self, key, fn, merge=None, **options):
         merge = self.adapter.function(merge) or self.args["merge"]
         return self.call("update", key=key, function=self.adapter.function(fn), merge=merge, **options)

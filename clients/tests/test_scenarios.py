@@ -114,6 +114,19 @@ def test_update_keeps_the_expiry(db, name, prefix):
 
 
 @pytest.mark.parametrize("prefix", ["", "strong."])
+def test_expire_renews_only_a_value_that_exists(db, name, prefix):
+    bucket = db.bucket(prefix + name)
+    assert bucket.expire("key", 7200) is False
+    bucket.put("key", 1, ttl=3600)
+    before = bucket.get("key")
+    assert bucket.expire("key", 7200) is True
+    after = bucket.get("key")
+    assert (after.values, after.version) == ([1], before.version) and after.expires > before.expires
+    bucket.delete("key", context=before.context)
+    assert bucket.expire("key", 7200) is False
+
+
+@pytest.mark.parametrize("prefix", ["", "strong."])
 def test_update_refuses_a_collection(db, name, prefix):
     name = prefix + name
     db.map(name, "map").add("a", 1)

@@ -68,6 +68,8 @@ func (c *call) onBucket(method string) (any, error) {
 		return bucket.Put(ctx, c.Key, c.Value, options...)
 	case "delete":
 		return nil, bucket.Delete(ctx, c.Key, options...)
+	case "expire":
+		return bucket.Expire(ctx, c.Key, c.TTL)
 	case "update":
 		change := func(value any, _ bool) (any, error) { return callBack(c.Function, value), nil }
 		return bucket.Update(ctx, c.Key, change, options...)

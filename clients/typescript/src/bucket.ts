@@ -2,7 +2,7 @@
 
 import { execute, isTransient, type Keep, notSent, type Operation } from "./batch.js";
 import { Assembly, entriesOf, type ExactField, type Kind, kindOf, MEDIA_TYPE } from "./documents.js";
-import { ttlOf, type TtlOptions } from "./duration.js";
+import { renewalOf, ttlOf, type TtlOptions } from "./duration.js";
 import { BatchError, ConditionFailedError, RefusedError, StatorError } from "./errors.js";
 import {
   type ChangeEvent,
@@ -115,6 +115,17 @@ export class Bucket<T> {
   /** Deletes the values that the context covers. */
   async delete(key: string, { context, ifVersion, fence }: DeleteOptions = {}): Promise<void> {
     await this.#write("DELETE", key, context, conditions(ifVersion, fence));
+  }
+
+  /** Lets the value expire in `ttl` seconds, in `ttlMs` milliseconds, or never. Returns false if there is no value. */
+  async expire(key: string, ttl: number | { ttlMs: number } | "never"): Promise<boolean> {
+    try {
+      await this.#route.send({ method: "POST", target: this.#target(key, { renew: renewalOf(ttl) }) });
+      return true;
+    } catch (error) {
+      if (error instanceof ConditionFailedError || (error instanceof RefusedError && error.code === "not-found")) return false;
+      throw error;
+    }
   }
 
   /**

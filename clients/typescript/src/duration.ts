@@ -17,3 +17,10 @@ export function ttlOf({ ttl, ttlMs }: TtlOptions): number | undefined {
   if (!Number.isFinite(seconds)) throw new TypeError(`${exact} can't be a time to live: use a positive number`);
   return seconds;
 }
+
+/** The `renew` parameter for a new time to live. */
+export function renewalOf(ttl: number | { ttlMs: number } | "never"): number | string {
+  const renew = ttl === "never" ? ttl : ttlOf(typeof ttl === "object" ? ttl : { ttl });
+  if (renew === undefined) throw new TypeError("the time to live is missing: pass seconds, or { ttlMs }");
+  return renew;
+}

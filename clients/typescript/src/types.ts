@@ -20,7 +20,7 @@ import {
   unescape,
   writeScore,
 } from "./documents.js";
-import { ttlOf } from "./duration.js";
+import { renewalOf } from "./duration.js";
 import { PrecisionError, RefusedError } from "./errors.js";
 import { asNumber, PreciseNumber, stringify } from "./json.js";
 import { type Query, type Route, target } from "./route.js";
@@ -157,9 +157,7 @@ abstract class Typed {
 
   /** Lets the existing object expire in `ttl` seconds, in `ttlMs` milliseconds, or never. */
   async expire(ttl: number | { ttlMs: number } | "never"): Promise<void> {
-    const renew = ttl === "never" ? ttl : ttlOf(typeof ttl === "object" ? ttl : { ttl });
-    if (renew === undefined) throw new TypeError("the time to live is missing: pass seconds, or { ttlMs }");
-    await this.route.send({ method: "POST", target: this.target({ renew }) });
+    await this.route.send({ method: "POST", target: this.target({ renew: renewalOf(ttl) }) });
   }
 
   /** @internal */

@@ -9,7 +9,7 @@ mod finite;
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::time::Instant;
+use std::time::{Instant, SystemTime};
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -196,6 +196,17 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
     ) -> Result<Written, TypedError> {
         let name = self.object(key.as_ref());
         Ok(self.client.delete(name, context, &self.options).await?)
+    }
+
+    /// Sets when the key's value expires, or clears its expiry with `None`. Returns `false` if the key has no value.
+    /// A deleted value never returns. This always uses HTTP.
+    pub async fn expire(
+        &self,
+        key: impl AsRef<[u8]>,
+        at: Option<SystemTime>,
+    ) -> Result<bool, TypedError> {
+        let object = self.client.typed(&self.name, key);
+        Ok(object.expire_with(self.options.query(), at).await?)
     }
 
     /// Like [`Self::get`] for any number of keys, in batches. Returns their values in the same order, or the

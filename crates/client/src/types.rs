@@ -183,8 +183,16 @@ impl TypedObject {
 
     /// Sets the object's expiry, or clears it with `None`. Returns whether the object exists.
     pub async fn expire(&self, at: Option<SystemTime>) -> Result<bool, ClientError> {
+        self.expire_with(Query::default(), at).await
+    }
+
+    pub(crate) async fn expire_with(
+        &self,
+        query: Query,
+        at: Option<SystemTime>,
+    ) -> Result<bool, ClientError> {
         let at = at.map_or("never".to_owned(), human::rfc3339);
-        let path = Query::default().with("renew", Some(at)).append_to(&self.path);
+        let path = query.with("renew", Some(at)).append_to(&self.path);
         let call = Call::write(Method::POST, path, Bytes::new());
         let error = match self.send(call, RetryPolicy::WithDeadline).await {
             Ok(response) if response.status().is_success() => return Ok(true),

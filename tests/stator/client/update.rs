@@ -106,6 +106,20 @@ async fn only_update_keeping_expiry_keeps_it() {
 }
 
 #[tokio::test]
+async fn expire_renews_only_a_value_that_exists() {
+    let (_dir, node) = Node::standalone(&[]);
+    let client = RingClient::new(options(&node));
+    for name in ["b", "strong.b"] {
+        let path = format!("/v1/kv/{name}/k");
+        let bucket = bucket(&client, name);
+        assert!(!bucket.expire("k", None).await.expect("it is answered"));
+        write(&node, &Request::put(path.clone(), "1").header("Stator-TTL", "3600"));
+        assert!(bucket.expire("k", None).await.expect("it is renewed"));
+        assert_eq!(header(&node, &path, "stator-expires"), None);
+    }
+}
+
+#[tokio::test]
 async fn update_gives_only_new_value_the_ttl_of_its_bucket() {
     let (_dir, node) = Node::standalone(&[]);
     let client = RingClient::new(options(&node));

@@ -120,6 +120,7 @@ class AsyncBucket(BucketSteps[T], Handle[_Driver]):
     get = _awaitable(BucketSteps._get)
     put = _awaitable(BucketSteps._put)
     delete = _awaitable(BucketSteps._delete)
+    expire = _awaitable(BucketSteps._expire)
     update = _awaitable(BucketSteps._update, queues=True)
     get_many = _awaitable(BucketSteps._get_many)
     put_many = _awaitable(BucketSteps._put_many)

@@ -131,6 +131,17 @@ class BucketSteps(Generic[T]):
         """Deletes the values that `context` covers, or else those that a read finds now."""
         yield from self._write("DELETE", key, context, conditions(if_version, fence), b"")
 
+    def _expire(self, key: str, ttl: Duration | Literal["never"]) -> Steps[bool]:
+        """Lets the key's value expire after `ttl`. Returns False if it has none. A deleted value never returns."""
+        path = self._target(key, renew=ttl if ttl == "never" else ttl_of(ttl))
+        try:
+            yield from self._route.send(Request("POST", path))
+        except StatorError as error:
+            if error.code == "not-found" or isinstance(error, ConditionFailedError):
+                return False
+            raise
+        return True
+
     def _update(
         self,
         key: str,

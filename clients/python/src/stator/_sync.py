@@ -98,6 +98,7 @@ class Bucket(BucketSteps[T], Handle[_Driver]):
     get = _blocking(BucketSteps._get)
     put = _blocking(BucketSteps._put)
     delete = _blocking(BucketSteps._delete)
+    expire = _blocking(BucketSteps._expire)
     update = _blocking(BucketSteps._update, queues=True)
     get_many = _blocking(BucketSteps._get_many)
     put_many = _blocking(BucketSteps._put_many)
