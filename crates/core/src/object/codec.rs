@@ -86,7 +86,10 @@ impl ObjectState {
     }
 
     fn read_entries(&mut self, mut reader: Reader) -> Result<(), DecodeError> {
-        for _ in 0..reader.count(27)? {
+        let count = reader.count(27)?;
+        // A write adds an entry before it is encoded again.
+        self.entries.reserve(count + 1);
+        for _ in 0..count {
             let entry = Entry::decode(&mut reader)?;
             if self.entries.last().is_some_and(|last| last.dot >= entry.dot) {
                 return Err(DecodeError::NotCanonical("entries are out of order"));

@@ -124,7 +124,7 @@ impl ObjectState {
             return false;
         }
         if !self.entries.is_empty() || !other.entries.is_empty() {
-            return self.clone().merge(other.clone()) == *self;
+            return self == other || self.clone().merge(other.clone()) == *self;
         }
         if self.rule == ConflictRule::LastWriteWins {
             let rank = |sibling: &Sibling| (sibling.stamp, sibling.dot, sibling.renewal);

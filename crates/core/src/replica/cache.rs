@@ -150,7 +150,8 @@ impl ObjectCache {
 
     /// The object's versions and summary; `None` if it is not cached or can't be decoded.
     pub(super) fn versions(&mut self, key: &StoreKey) -> Option<CachedVersions> {
-        let (header, payload) = self.get(key)?;
+        let (header, payload) =
+            self.get(key).filter(|(_, payload)| !ObjectState::is_typed(payload))?;
         let versions = ObjectState::decode_versions(payload).ok()?;
         Some(CachedVersions { summary: Summary::from_header(header, payload)?, versions })
     }
@@ -181,6 +182,24 @@ impl ObjectCache {
         let is_full_state = header.len as usize <= MAX_CACHED_STATE_BYTES;
         is_full_state
             .then(|| (EncodedState::from_bytes(Bytes::copy_from_slice(payload)), header.digest))
+    }
+
+    /// Like [`Self::state`], with the manifest that saves a write from hashing and decoding its old state.
+    pub(super) fn state_with_manifest(&mut self, key: &StoreKey) -> Option<EncodedState> {
+        let (header, payload) = self.get(key)?;
+        if header.len as usize > MAX_CACHED_STATE_BYTES {
+            return None;
+        }
+        let state = EncodedState::from_bytes(Bytes::copy_from_slice(payload));
+        Some(match Summary::from_header(header, payload).and_then(Summary::sum_and_count) {
+            Some((sum, values)) => state.with_manifest(Manifest {
+                digest: header.digest,
+                sum,
+                values,
+                supersedes: None,
+            }),
+            None => state,
+        })
     }
 
     fn get(&mut self, key: &StoreKey) -> Option<(Header, &[u8])> {

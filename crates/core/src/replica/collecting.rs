@@ -18,7 +18,7 @@ use crate::protocol::store::Due;
 use crate::strong::RETRY_WINDOW;
 use crate::time::WallTime;
 use crate::token::{Partition, PartitionCount, Token};
-use crate::types::{deleted_runs, retention_end};
+use crate::types::{Head, deleted_runs, retention_end};
 
 /// A batch of objects that may be collected.
 #[derive(Clone, Debug, Default)]
@@ -199,7 +199,8 @@ pub(super) fn load_candidate(
 }
 
 pub(super) fn has_expired_head(key: &ObjectKey, state: &ObjectState, safe_time: WallTime) -> bool {
-    cleared_at(key, state).is_some_and(|expiry| expiry <= safe_time)
+    !key.is_member()
+        && cleared_at(&Head::from_state(state), state).is_some_and(|expiry| expiry <= safe_time)
 }
 
 fn has_many_runs(state: &ObjectState) -> bool {

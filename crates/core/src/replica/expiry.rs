@@ -67,19 +67,18 @@ impl DueTimes {
                 collect: (!state.has_values()).then(|| retention_end(state)),
             };
         }
-        let dropped_at =
-            || Head::from_state(state).row_expiry(state).map(|at| at.max(retention_end(state)));
-        Self { expire: None, collect: cleared_at(key, state).or_else(dropped_at) }
+        let head = Head::from_state(state);
+        let dropped_at = || head.row_expiry(state).map(|at| at.max(retention_end(state)));
+        Self { expire: None, collect: cleared_at(&head, state).or_else(dropped_at) }
     }
 }
 
 /// The earliest time at which a collection round may delete a head's value. `None` if the value never expires
 /// or is simply dropped with its row.
-pub(super) fn cleared_at(key: &ObjectKey, state: &ObjectState) -> Option<WallTime> {
-    if key.is_member() || state.entries().is_empty() || !state.has_values() {
+pub(super) fn cleared_at(head: &Head, state: &ObjectState) -> Option<WallTime> {
+    if state.entries().is_empty() || !state.has_values() {
         return None;
     }
-    let head = Head::from_state(state);
     let expiry = head.row_expiry(state).filter(|_| head.has_any_value(state))?;
     let (siblings, entries) = (state.siblings().iter(), state.entries().iter());
     let keeps_row = siblings.clone().any(|sibling| sibling.live(expiry).is_some());
@@ -92,7 +91,10 @@ pub(super) fn cleared_at(key: &ObjectKey, state: &ObjectState) -> Option<WallTim
 /// The extent to mark for a row. Collections are marked by row, since a leaf mark would make a pass read all
 /// their members.
 pub(super) fn extent_of(key: &ObjectKey, state: &ObjectState) -> Extent {
-    let has_members = || Head::from_state(state).container(WallTime::default()).is_some();
+    let has_members = || {
+        state.has_collection_head()
+            && Head::from_state(state).container(WallTime::default()).is_some()
+    };
     if key.is_member() || has_members() { Extent::Row } else { Extent::Leaf }
 }
 

@@ -19,7 +19,7 @@ use crate::object::{Content, ObjectKey, ObjectState};
 use crate::protocol::collect::{Candidate, CollectRound, DropCounts};
 use crate::protocol::effect::{DiskLevel, Effects, Ticket};
 use crate::protocol::store::{Due, ReadStore, RowSummary};
-use crate::time::WallTime;
+use crate::time::{Stamp, WallTime};
 use crate::token::Partition;
 use crate::types::{Head, compact_row, without_expired};
 
@@ -80,10 +80,7 @@ impl Replica {
         self.mark_row(key, after.encoded, state, now);
         if let OldState::State(old) = before
             && !key.is_member()
-            && ObjectState::is_typed(old.as_bytes())
-            && let Ok(old) = old.decode().map(|old| Head::from_state(&old))
-            && old.container(WallTime::default()).is_some()
-            && Head::from_state(state).floor > old.floor
+            && deletes_members(old, state)
         {
             self.expiry.mark(key, Extent::Members, now);
         }
@@ -288,4 +285,16 @@ impl Replica {
         }
         dropped
     }
+}
+
+/// Whether a write has raised the floor of a collection.
+fn deletes_members(old: &EncodedState, new: &ObjectState) -> bool {
+    let floor = Head::floor_of(new);
+    let had_lower_floor = |old: ObjectState| {
+        floor > Head::floor_of(&old)
+            && Head::from_state(&old).container(WallTime::default()).is_some()
+    };
+    floor > Stamp::default()
+        && ObjectState::is_typed(old.as_bytes())
+        && old.decode().is_ok_and(had_lower_floor)
 }

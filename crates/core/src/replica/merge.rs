@@ -2,7 +2,7 @@
 
 use super::read::{OldState, decode_or_default};
 use super::{NewState, Replica, Unreadable, Waiter, WriteCause};
-use crate::encoded::EncodedState;
+use crate::encoded::{EncodedState, Manifest};
 use crate::lifecycle::InactiveReason;
 use crate::object::{ObjectKey, ObjectState};
 use crate::protocol::effect::{Effect, Effects, Ticket};
@@ -123,7 +123,10 @@ impl Replica {
                 return Ok(self.buffer.ticket(store_key.as_bytes()));
             }
             MergeOutcome::Theirs => (theirs.clone(), their_state),
-            MergeOutcome::Both(encoded, state) => (encoded, state),
+            MergeOutcome::Both(encoded, state) => {
+                let manifest = Manifest::new(key, &encoded, state.count_distinct_values());
+                (encoded.with_manifest(manifest), state)
+            }
         };
         self.check_may_overwrite(key, on_damage)?;
         let siblings = state.siblings().len() as u32;
@@ -234,6 +237,8 @@ fn merge_outcome(
             let encoded = EncodedState::from_state(&state);
             Ok(if encoded == *ours {
                 MergeOutcome::Ours
+            } else if encoded == *theirs {
+                MergeOutcome::Theirs
             } else {
                 MergeOutcome::Both(encoded, state)
             })

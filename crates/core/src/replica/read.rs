@@ -239,7 +239,7 @@ impl Replica {
         if let Some((_, pending)) = self.buffer.get(store_key.as_bytes()) {
             return Ok(OldState::from(pending.clone()));
         }
-        if let Some((state, _)) = self.cache.state(store_key) {
+        if let Some(state) = self.cache.state_with_manifest(store_key) {
             return Ok(OldState::State(state));
         }
         match self.read_from_store(store_key, store) {

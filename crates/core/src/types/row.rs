@@ -1,8 +1,10 @@
 //! Computes a row's value from its entries.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::counter_base::counter_base;
 use super::{Document, head_rank};
@@ -12,6 +14,10 @@ use crate::object::{
     Sketch, Writer,
 };
 use crate::time::{Stamp, WallTime};
+
+/// Few rows have more entries, so computing a value rarely allocates.
+const INLINE_ENTRIES: usize = 8;
+type Entries<'a> = SmallVec<[&'a Entry; INLINE_ENTRIES]>;
 
 /// A row's entries, with the delete state that determines which of them are live.
 pub(super) struct Row<'a> {
@@ -84,32 +90,36 @@ impl<'a> Row<'a> {
     /// The amount that these entries add to a counter: each run's last total, minus the part that a delete
     /// has seen.
     pub(super) fn sum(&self, entries: impl Iterator<Item = &'a Entry>) -> Option<Amount> {
-        let mut runs = BTreeMap::new();
-        for entry in entries {
-            if let Cell::Count(step) = entry.cell {
-                keep_last(&mut runs, step);
-            }
-        }
-        let cleared = |run| self.cleared.get(run).map_or(Amount::default(), |step| step.total);
-        (!runs.is_empty()).then(|| runs.iter().map(|(run, step)| step.total - cleared(run)).sum())
+        let mut steps: SmallVec<[&CounterStep; INLINE_ENTRIES]> = entries
+            .filter_map(|entry| if let Cell::Count(step) = &entry.cell { Some(step) } else { None })
+            .collect();
+        steps.sort_unstable_by_key(|step| (step.run, Reverse((step.sequence, step.total))));
+        steps.dedup_by_key(|step| step.run);
+        let cleared = |run| self.cleared.get(&run).map_or(Amount::default(), |step| step.total);
+        (!steps.is_empty()).then(|| steps.iter().map(|step| step.total - cleared(step.run)).sum())
     }
 
     /// The value of the whole row. `base` is a counter's starting amount, taken from a plain value.
     pub(super) fn value(&self, base: Option<Amount>) -> Option<Document> {
-        let mut slots: BTreeMap<Option<&Bytes>, Vec<&Entry>> = BTreeMap::new();
+        let mut own_entries = Entries::new();
+        let mut slots: BTreeMap<&Bytes, Entries<'_>> = BTreeMap::new();
         for entry in self.live_entries() {
-            slots.entry(entry.slot.as_ref()).or_default().push(entry);
+            match &entry.slot {
+                None => own_entries.push(entry),
+                Some(name) => slots.entry(name).or_default().push(entry),
+            }
         }
-        let top_level = slots
-            .remove(&None)
-            .and_then(|entries| self.merge_slot(&self.without_unconfirmed(entries), base));
-        let (mut members, mut fields) = (BTreeSet::new(), BTreeMap::new());
+        let top_level = self.merge_slot(self.without_unconfirmed(own_entries), base);
+        if slots.is_empty() {
+            return top_level;
+        }
+        let mut members = BTreeSet::new();
+        let mut fields = BTreeMap::new();
         for (name, entries) in slots {
-            let name = name.cloned().unwrap_or_default();
             if entries.iter().all(|entry| entry.cell == Cell::Member) {
-                members.insert(name);
+                members.insert(name.clone());
             } else {
-                fields.extend(self.merge_slot(&entries, None).map(|value| (name, value)));
+                fields.extend(self.merge_slot(entries, None).map(|value| (name.clone(), value)));
             }
         }
         let nested = [Document::Set(members), Document::Map(fields)];
@@ -120,7 +130,7 @@ impl<'a> Row<'a> {
     }
 
     /// Omits unconfirmed heads, unless there is nothing else.
-    fn without_unconfirmed(&self, mut entries: Vec<&'a Entry>) -> Vec<&'a Entry> {
+    fn without_unconfirmed(&self, mut entries: Entries<'a>) -> Entries<'a> {
         let floor = self.head_floor();
         if !entries.iter().all(|entry| head_rank::is_unconfirmed(entry, floor)) {
             entries.retain(|entry| !head_rank::is_unconfirmed(entry, floor));
@@ -138,17 +148,16 @@ impl<'a> Row<'a> {
         if slot.is_none() {
             return self.value(base);
         }
-        self.merge_slot(
-            &self.live_entries().filter(|entry| entry.slot.as_ref() == slot).collect::<Vec<_>>(),
-            None,
-        )
+        let entries = self.live_entries().filter(|entry| entry.slot.as_ref() == slot);
+        self.merge_slot(entries.collect(), None)
     }
 
     /// Merges the entries of one slot into a value.
-    fn merge_slot(&self, entries: &[&'a Entry], base: Option<Amount>) -> Option<Document> {
-        let mut oldest_first = entries.to_vec();
-        oldest_first.sort_by_key(|entry| (entry.stamp, entry.dot));
-        let values = oldest_first.iter().filter_map(|entry| match &entry.cell {
+    fn merge_slot(&self, mut entries: Entries<'a>, base: Option<Amount>) -> Option<Document> {
+        let sum = self.sum(entries.iter().copied());
+        entries.retain(|entry| !matches!(entry.cell, Cell::Count(_)));
+        entries.sort_unstable_by_key(|entry| (entry.stamp, entry.dot));
+        let values = entries.iter().filter_map(|entry| match &entry.cell {
             Cell::Register(bytes) => Some(Document::Register(bytes.clone())),
             Cell::Flag(is_on) => Some(Document::Flag(*is_on)),
             Cell::Member => Some(Document::Flag(true)),
@@ -168,7 +177,7 @@ impl<'a> Row<'a> {
             (older, newer) if older.kind() > newer.kind() => older,
             (_, newer) => newer,
         });
-        let Some(sum) = self.sum(entries.iter().copied()) else { return value };
+        let Some(sum) = sum else { return value };
         let base = match &value {
             None => Some(base.unwrap_or_default()),
             Some(Document::Register(text)) => Amount::parse(text),
@@ -232,6 +241,11 @@ impl Head {
             _ => None,
         };
         Self { value, expires_at, floor: row.head_floor() }
+    }
+
+    /// The [`Self::floor`] alone, which is cheaper than the value.
+    pub(crate) fn floor_of(state: &ObjectState) -> Stamp {
+        Row::new(state, None).head_floor()
     }
 
     /// The head that a delete with this context would leave.
