@@ -3,6 +3,7 @@
 //! usual.
 
 mod availability;
+mod busy_keys;
 mod cancel;
 mod choices;
 mod cold_reads;

@@ -192,13 +192,17 @@ impl World {
             return false;
         }
         let duration = self.rng.pareto(Duration::from_millis(100), Duration::from_secs(30));
+        self.pause_for(node, duration);
+        true
+    }
+
+    pub(super) fn pause_for(&mut self, node: usize, duration: Duration) {
         let until = self.now.after(duration);
         self.nodes[node].paused_until = Some(until);
         self.queue.push(until, Event::Recover(node));
         for peer in (0..self.nodes.len()).filter(|&peer| peer != node).collect::<Vec<_>>() {
             self.schedule_link_checks(peer, node, Duration::ZERO);
         }
-        true
     }
 
     /// Ends a node's pause, slowdown, wrong clock, or disk fault.

@@ -2,14 +2,20 @@
 
 use std::time::Duration;
 
-use stator_core::object::ObjectKey;
+use stator_core::object::{Container, ObjectKey};
+use stator_core::protocol::effect::DiskLevel;
 use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::time::WallTime;
 use stator_core::types::{Document, Update};
 use stator_db::{ConfirmedReads, Db, Error, Expiry, Mutation};
 
 use super::collections::write_alone;
+use super::full_disk::fill_disks;
 use super::{Drill, add, in_field, key, run_drill};
+
+fn session() -> Update {
+    in_field(Update::Set(Document::Register("ann".into())))
+}
 
 /// Removes a key as `DEL` does, with the quorums of a single node.
 fn remove_alone(drill: &mut Drill, node: usize, key: &ObjectKey) -> Result<bool, Error> {
@@ -69,8 +75,7 @@ fn value_after_delete_has_its_own_expiry() {
 /// The user signs out at a node that has missed the renewal of the session.
 #[test]
 fn delete_of_value_that_looks_expired_outlives_missed_renewal() {
-    let session = in_field(Update::Set(Document::Register("ann".into())));
-    for update in [None, Some(add(1)), Some(session)] {
+    for update in [None, Some(add(1)), Some(session())] {
         run_drill(3, 1, |drill| {
             let key = key("redis.0", "session");
             let expiry = Expiry::At(drill.in_seconds(10));
@@ -112,4 +117,58 @@ fn fast_clock_does_not_prevent_delete() {
             assert_eq!(drill.get(1, key).as_deref(), Ok(""), "{key}");
         }
     });
+}
+
+/// A request that was in flight at the sign-out has updated the session.
+#[test]
+fn with_last_write_wins_a_context_spares_no_later_update() {
+    run_drill(3, 1, |drill| {
+        let key = key("redis.0", "session");
+        drill.update(0, &key, session(), Expiry::Never);
+        let name = key.clone();
+        let context =
+            drill.call(0, async move |db| db.get(&name).await.expect("it is readable").context);
+        let visit = Update::Fields([("visits".into(), Some(add(1)))].into());
+        drill.update(1, &key, visit, Expiry::Never);
+        let name = key.clone();
+        drill.call(0, async move |db| db.delete(name, context).await).expect("deleted");
+        assert_eq!(drill.get(2, &key).as_deref(), Ok(""));
+    });
+}
+
+#[test]
+fn full_disks_accept_the_delete_of_a_typed_value() {
+    for level in [DiskLevel::Reserve, DiskLevel::Critical] {
+        run_drill(3, 1, |drill| {
+            let keys = [key("redis.0", "counter"), key("redis.0", "map")];
+            let expiry = Expiry::At(drill.in_seconds(600));
+            drill.update(0, &keys[0], add(1), expiry);
+            drill.update(0, &keys[1], session(), expiry);
+            fill_disks(drill, level);
+            for key in &keys {
+                let name = key.clone();
+                assert_eq!(drill.call(1, async move |db| db.remove(name).await), Ok(true));
+                assert_eq!(drill.get(2, key).as_deref(), Ok(""));
+            }
+        });
+    }
+}
+
+#[test]
+fn collection_with_a_damaged_member_can_be_deleted() {
+    for nodes in [1, 3] {
+        run_drill(nodes, 1, |drill| {
+            let key = key("redis.0", "session");
+            drill.update(0, &key, session(), Expiry::Never);
+            drill.wait(1);
+            let members = drill.world.live_members();
+            drill.kill(&members);
+            let member = key.member_key(Container::Map, b"field");
+            assert!(drill.world.nodes[0].disk.corrupt_key(member.store_key().as_bytes()));
+            drill.start(&members);
+            drill.wait(5);
+            drill.write(0, &key, Mutation::Delete).expect("deleted");
+            assert_eq!(drill.get(0, &key).as_deref(), Ok(""));
+        });
+    }
 }

@@ -10,7 +10,7 @@ use stator_db::{Expiry, Mutation, Put, json};
 use super::{Drill, add, in_field, key, run_drill};
 use crate::inspect::durable_object;
 
-fn fill_disks(drill: &mut Drill, level: DiskLevel) {
+pub(super) fn fill_disks(drill: &mut Drill, level: DiskLevel) {
     for node in drill.world.live_members() {
         drill.world.broadcast_to_shards(node, &Input::Disk(level));
     }
