@@ -45,6 +45,9 @@ pub use request::ResponseFuture;
 
 /// How long to wait past the deadline of an admin request. Only a hung thread takes longer.
 const ADMIN_GRACE: Duration = Duration::from_secs(1);
+/// How long a commit waits for the versions of the nodes that it adds.
+const JOINER_WAIT: Duration = Duration::from_secs(10);
+const JOINER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 const SECRET_MISMATCH_MESSAGE: &str = "members are running with another cluster secret than this node: give all \
                               nodes the same one (STATOR_SECRET, STATOR_SECRET_FILE or secret_file)";
@@ -197,6 +200,24 @@ impl NodeHandle {
                 return Err(AdminError::SecretMismatch { names });
             }
         }
+        let started_at = tokio::time::Instant::now();
+        loop {
+            let remaining = time_limit.saturating_sub(started_at.elapsed());
+            match self.ask_membership(request.clone(), remaining).await {
+                // A node that has just asked to join reports its version with its first heartbeat.
+                Err(AdminError::VersionUnknown { .. })
+                    if matches!(request, AdminRequest::Commit { .. })
+                        && started_at.elapsed() < JOINER_WAIT.min(time_limit / 2) =>
+                {
+                    tokio::time::sleep(JOINER_POLL_INTERVAL).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn ask_membership(&self, request: AdminRequest, time_limit: Duration) -> AdminResult {
+        let shared = &self.shared;
         let pending = shared.membership.admin(request, time_limit);
         let max_wait = time_limit.min(Deadline::MAX_TIMEOUT) + ADMIN_GRACE;
         match timeout(max_wait, pending).await {
