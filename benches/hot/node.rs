@@ -138,7 +138,7 @@ fn put(key: ObjectKey, number: usize) -> Operation {
 }
 
 fn get(key: ObjectKey, _: usize) -> Operation {
-    Operation::Get { key, quorum: QuorumSettings::default(), with_context: true }
+    Operation::Get { key, quorum: QuorumSettings::default(), with_context: true, members: None }
 }
 
 #[divan::bench(args = CONCURRENCY)]

@@ -8,6 +8,7 @@ use stator_core::encoded::EncodedState;
 use stator_core::identity::{BootNonce, BootNumber, ClusterId, NodeId};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::message::{AckMode, Purpose, RequestId, ShardMessage};
+use stator_core::protocol::snapshot::MoreRows;
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::Epoch;
 use stator_wire::cipher::Cipher;
@@ -33,6 +34,7 @@ fn message() -> ShardMessage {
         key: key(1),
         state: EncodedState::from_state(&state()),
         acks: AckMode::Durable,
+        more_rows: MoreRows::NONE,
     }
 }
 

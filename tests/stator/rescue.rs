@@ -448,5 +448,6 @@ fn emptied_set_deletes_nothing() {
     let data = old.data.to_str().expect("a plain path");
     assert_success(&new.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]));
     assert_eq!(ours.command("SMEMBERS emptied"), "[ours]");
-    assert_eq!(ours.command("SMEMBERS refilled"), "[theirs]");
+    // Their delete had never seen our member.
+    assert_eq!(ours.command("SMEMBERS refilled"), "[ours, theirs]");
 }

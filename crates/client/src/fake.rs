@@ -186,6 +186,7 @@ pub(crate) fn default_response(request: &CallRequest) -> CallResponse {
             },
             versions: None,
             row: None,
+            receipt: None,
         }),
     }
 }

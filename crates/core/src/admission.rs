@@ -25,6 +25,7 @@ use self::shedder::Shedder;
 use crate::protocol::request::{ClientResult, NewValue, Operation, RequestError};
 use crate::strong::Work;
 use crate::time::{Deadline, Instant};
+use crate::types::Change;
 
 /// Operations below this size don't count towards the limits in bytes.
 pub const MIN_LARGE_BYTES: usize = 16 * 1024;
@@ -85,10 +86,8 @@ impl Cost {
     pub fn of(operation: &Operation) -> Self {
         let bytes = match operation {
             Operation::Put(put) => match &put.value {
-                // Updating a row is quadratic in its edits. A thousand take about as long as storing 8 MiB.
-                NewValue::Typed(change) => {
-                    change.bytes() + 8 * change.edits.len().saturating_pow(2)
-                }
+                NewValue::Typed(change) => Self::of_change(change),
+                NewValue::Command(command) => command.changes().map(Self::of_change).sum(),
                 value => value.bytes(),
             },
             Operation::Strong(request) if let Work::Write(write) = &request.work => {
@@ -98,6 +97,11 @@ impl Cost {
             _ => return Self::Read,
         };
         Self::Write { bytes }
+    }
+
+    /// Updating a row is quadratic in its edits. A thousand take about as long as storing 8 MiB.
+    fn of_change(change: &Change) -> usize {
+        change.bytes() + 8 * change.edits.len().saturating_pow(2)
     }
 }
 

@@ -37,7 +37,9 @@ use crate::protocol::request::{
 use crate::step::StepContext;
 use crate::time::{Deadline, Instant, Now};
 
-pub use machine::{DeleteRequest, GetOrigin, Machine, Step};
+pub use machine::{
+    DeleteRequest, ExactDelete, GetOrigin, Machine, QueueId, ReadFailure, Reader, Step,
+};
 pub use put::regions::{distant_regions, region_confirms};
 use tally::Tally;
 
@@ -62,6 +64,11 @@ pub struct RequestInfo {
 impl RequestInfo {
     fn elapsed(&self, now: Now) -> Duration {
         now.instant.since(self.started_at)
+    }
+
+    /// The deadline of a first step that may take this many eighths of the request's time.
+    pub(crate) fn deadline_after_eighths(&self, eighths: u32) -> Deadline {
+        Deadline::after(self.started_at, self.deadline.remaining(self.started_at) / 8 * eighths)
     }
 }
 

@@ -92,7 +92,7 @@ impl DataFormat {
     pub const FIRST: Self = Self(1);
     /// May contain cancelled ring changes, conversions that a ring decides, and the ranks of collections.
     pub const SECOND: Self = Self(2);
-    /// May contain renewed plain values.
+    /// May contain renewed plain values, and the tie numbers and deleted types of commands.
     pub const THIRD: Self = Self(3);
     /// The newest format that this build reads.
     pub const CURRENT: Self = Self::THIRD;

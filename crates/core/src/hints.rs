@@ -115,17 +115,25 @@ impl Hints {
         waiter: Waiter,
         writer: &mut HintWriter<'_>,
     ) -> Result<Durability, HintError> {
+        let Some(ticket) = self.insert_row(new_hint, writer)? else {
+            return Ok(Durability::OnDisk);
+        };
+        writer.commits.wait(ticket, waiter);
+        Ok(Durability::Pending)
+    }
+
+    /// Like [`Self::insert`], but returns the ticket of the batch that writes the result, unless that is on disk.
+    pub(crate) fn insert_row(
+        &mut self,
+        new_hint: &NewHint<'_>,
+        writer: &mut HintWriter<'_>,
+    ) -> Result<Option<Ticket>, HintError> {
         let existing =
             self.existing_hint(new_hint, writer.store).map_err(HintError::Unmergeable)?;
         if existing.is_none() && self.is_full(new_hint.state) {
             return Err(HintError::Full);
         }
-        let ticket = self
-            .merge_and_put(new_hint, existing, writer.wall, writer)
-            .map_err(HintError::Unmergeable)?;
-        let Some(ticket) = ticket else { return Ok(Durability::OnDisk) };
-        writer.commits.wait(ticket, waiter);
-        Ok(Durability::Pending)
+        self.merge_and_put(new_hint, existing, writer.wall, writer).map_err(HintError::Unmergeable)
     }
 
     /// Replaces a hint whose owner has left the partition with one hint for each of `owners` (safety rule 17,

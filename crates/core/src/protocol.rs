@@ -14,6 +14,7 @@ pub mod probe;
 pub mod query;
 pub mod request;
 mod size;
+pub mod snapshot;
 pub mod status;
 pub mod store;
 pub mod stored;

@@ -10,7 +10,7 @@
 //! several parts, and `write_state` updates all of them on every write.
 //!
 //! ```text
-//! operations   read, write, merge, strong, listing, garbage, damage, dropped, maintenance, warmups
+//! operations   read, write (with commands), merge, strong, listing, garbage, damage, dropped, maintenance, warmups
 //! parts        actors, buffer, cache, commits, trees (with buckets), scrub, quarantine (with lost), rounds,
 //!              expiry and collecting (with marks), recent_deletes, key_index, member_index, changes
 //! views        rows (with copying and streaming), members
@@ -22,6 +22,7 @@ mod buffer;
 mod cache;
 mod changes;
 mod collecting;
+mod commands;
 mod commits;
 mod copying;
 mod damage;
@@ -57,6 +58,9 @@ pub(crate) use actors::Actors;
 pub(crate) use buffer::Buffer;
 pub use changes::{ChangeLogs, LogSettings, change_log_rows};
 pub use collecting::Candidates;
+pub(crate) use commands::{
+    CommandWrite, CommandWrites, MintedCommands, MintedRow, OpenRow, RowStore,
+};
 pub use commits::{CommitQueue, Waiter};
 pub use copying::{CopyPage, warm_copy};
 pub use dropped::InspectionStep;
@@ -77,6 +81,7 @@ pub use summary::summarize;
 pub use trees::snapshot::{delete_snapshot, snapshot_rows};
 pub(crate) use warmups::{
     InMemory, cached_versions, in_memory, index_progress, warm_changes, warm_keys, warm_list,
+    warm_members,
 };
 pub use warmups::{Need, warm_objects, warm_tokens};
 pub(crate) use write::merge_seen;

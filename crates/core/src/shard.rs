@@ -8,24 +8,24 @@
 //! state (`shared`) for the duration of a step.
 //!
 //! ```text
-//! routing   cold, requests, postpone, messages, serve, changes, status, control, background
-//! parts     strong, tasks (with collect and transfer), handoff, scrub, expiry, inspection, rounds, witness,
+//! routing   cold, requests, deletes, messages, serve, status, control, background
+//! parts     commands, strong, tasks (with collect and transfer), handoff, scrub, expiry, inspection, rounds, witness,
 //!           probing, parking, copying
 //! ```
 
 mod after_sync;
 mod background;
-mod changes;
 mod cold;
 mod collect;
+mod commands;
 mod control;
 mod copying;
+mod deletes;
 mod expiry;
 mod handoff;
 mod inspection;
 mod messages;
 mod parking;
-mod postpone;
 mod probing;
 mod requests;
 mod rounds;
@@ -47,6 +47,7 @@ use std::time::Duration;
 
 use self::after_sync::AfterSync;
 use self::background::WorkKind;
+use self::commands::CommandQueues;
 use self::expiry::Expirer;
 use self::handoff::Handoff;
 use self::inspection::Inspections;
@@ -62,7 +63,7 @@ use self::witness::Witness;
 use crate::collections::Table;
 use crate::coordinator::forwarded::ForwardedPuts;
 use crate::coordinator::postponed::Postponed;
-use crate::coordinator::{DeleteRequest, Machine, PutOrigin, Step};
+use crate::coordinator::{Machine, Reader, Step};
 use crate::hints::HintLimits;
 use crate::identity::{BootNumber, NodeId};
 use crate::object::ObjectKey;
@@ -73,16 +74,13 @@ use crate::protocol::collect::COLLECT_INTERVAL;
 use crate::protocol::effect::{Effect, Effects, Input, Ticket, Timer, WarmupId};
 use crate::protocol::mark::Mark;
 use crate::protocol::message::RequestId;
-use crate::protocol::request::{NewValue, Precedence, PutRequest};
 use crate::protocol::store::ReadStore;
 use crate::random::Random;
 use crate::replica::Waiter;
-use crate::ring::RingVersion;
 use crate::ring::view::View;
 use crate::step::{Env, Event, Phase};
 use crate::time::{BytesPerSecond, Now};
 use crate::token::Partition;
-use crate::types::{Change, Head, deleted_runs};
 
 /// Repairs of strong keys are deferred while this many strong requests are in progress.
 const MAX_STRONG_REPAIRS: usize = 256;
@@ -162,6 +160,7 @@ pub struct Shard {
     config: ShardConfig,
     shared: Shared,
     requests: Table<RequestId, Machine>,
+    commands: CommandQueues,
     /// Requests waiting to be retried.
     postponed: BTreeMap<RequestId, Box<Postponed>>,
     /// Whether this node is still connecting to any peer that requests may need.
@@ -201,6 +200,7 @@ impl Shard {
         let mut shard = Self {
             shared: Shared::new(&config, &random, view),
             requests: Table::default(),
+            commands: CommandQueues::default(),
             postponed: BTreeMap::new(),
             is_connecting: true,
             forwarded: ForwardedPuts::default(),
@@ -354,6 +354,7 @@ impl Shard {
     /// Number of requests in progress.
     pub fn request_count(&self) -> usize {
         self.requests.len()
+            + self.commands.waiting_count()
             + self.postponed.len()
             + self.strong.request_count()
             + self.parking.request_count()
@@ -373,6 +374,7 @@ impl Shard {
     /// disk faults. It scans the caches and queues, so it is meant for tests and simulation.
     pub fn check_invariants(&self) {
         self.shared.check_invariants();
+        self.commands.check_invariants();
         self.parking.check_invariants();
         self.strong.check_invariants();
         self.tasks.check_invariants();
@@ -463,19 +465,15 @@ impl Shard {
             Step::Waiting => {
                 self.requests.insert(request, machine);
             }
-            Step::ReadForDelete(DeleteRequest { client, key, quorum, deadline }, read) => {
-                // A plain tombstone from a stale replica would erase the totals that earlier deletes recorded.
-                let is_typed = Head::from_state(&read.state).value.is_some()
-                    || deleted_runs(&read.state).next().is_some();
-                let (value, context) = if is_typed {
-                    (NewValue::Typed(Box::new(Change::delete(read.seen()))), None)
-                } else {
-                    (NewValue::Tombstone, read.context)
-                };
-                let put =
-                    PutRequest { key, context, value, quorum, precedence: Precedence::Newest };
-                self.admit_put(PutOrigin::Client(client), RingVersion::NONE, put, deadline, env);
+            Step::ReadForDelete(delete, read) => {
+                let (info, delete) = *delete;
+                self.on_head_for_delete(info, delete, *read, env);
             }
+            Step::ReadForWrite(read) => match *read {
+                (Reader::Commands(queue), result) => self.on_rows_for_commands(queue, result, env),
+                (Reader::Delete(delete), result) => self.on_members_for_delete(delete, result, env),
+            },
+            Step::MintCommand(command) => self.mint_or_queue(*command, env),
         }
     }
 

@@ -19,6 +19,7 @@ use crate::protocol::effect::{DiskLevel, Effect, Effects, Scan, Timer};
 use crate::protocol::message::{AckMode, Purpose, RequestId, RequestIds, ShardMessage};
 use crate::protocol::observe::Observation;
 use crate::protocol::request::RequestError;
+use crate::protocol::snapshot::{EncodedRow, MAX_SNAPSHOT_BYTES, MemberQuery, MoreRows, Snapshot};
 use crate::protocol::status::BackgroundCounts;
 use crate::protocol::store::{ReadStore, Warmup};
 use crate::replica::Replica;
@@ -134,6 +135,45 @@ impl StepContext<'_> {
         Ok((result.map_err(|_| UnknownState)?, self.replica.rounds.get(partition)))
     }
 
+    /// Like [`Self::readable_state`], for a head and its members.
+    pub fn readable_snapshot(
+        &mut self,
+        key: &ObjectKey,
+        query: &MemberQuery,
+    ) -> Result<(Snapshot, CollectRound), UnknownState> {
+        let (head, round) = self.readable_state(key)?;
+        let members = match query {
+            MemberQuery::Named(keys) => self.named_members(key, keys)?,
+            MemberQuery::All if self.readable_partition(key).is_some() => {
+                self.replica.all_members(key, self.store)
+            }
+            // Hints can't be listed. The reader knows that, and counts only primaries.
+            MemberQuery::All => Some(Vec::new()),
+        };
+        Ok((Snapshot { head, members }, round))
+    }
+
+    fn named_members(
+        &mut self,
+        head: &ObjectKey,
+        keys: &[ObjectKey],
+    ) -> Result<Option<Vec<EncodedRow>>, UnknownState> {
+        let mut rows = Vec::with_capacity(keys.len());
+        let mut bytes = 0;
+        for key in keys {
+            if !key.is_member_of(head) {
+                return Err(UnknownState);
+            }
+            let (Some(state), _) = self.stored_state(key)? else { continue };
+            bytes += state.as_bytes().len();
+            if bytes > MAX_SNAPSHOT_BYTES && keys.len() > 1 {
+                return Ok(None);
+            }
+            rows.push((key.clone(), state));
+        }
+        Ok(Some(rows))
+    }
+
     /// The key's partition, if this node has a readable replica of it.
     fn readable_partition(&self, key: &ObjectKey) -> Option<Partition> {
         let partition = self.view.ring.as_ref()?.partition_of(key.token());
@@ -203,22 +243,36 @@ impl StepContext<'_> {
         state: &EncodedState,
         reason: DeliveryReason,
     ) -> bool {
+        self.deliver_rows(round, to, key, state, &MoreRows::NONE, reason)
+    }
+
+    /// Like [`Self::deliver`], with the other rows of a command.
+    pub(crate) fn deliver_rows(
+        &mut self,
+        round: CollectRound,
+        to: NodeId,
+        key: &ObjectKey,
+        state: &EncodedState,
+        more_rows: &MoreRows,
+        reason: DeliveryReason,
+    ) -> bool {
         let Some(ring) = &self.view.ring else { return false };
         if !self.may_deliver(to, reason) {
             return false;
         }
         let now = self.now.instant;
+        let bytes = state.as_bytes().len() + more_rows.bytes();
         if reason != DeliveryReason::Region {
-            self.budget.spend(now, state.as_bytes().len() as u64);
+            self.budget.spend(now, bytes as u64);
         }
         let request = self.ids.next();
         let delivery = Delivery {
             to,
             key: key.clone(),
             digest: state.digest(),
-            bytes: state.as_bytes().len(),
+            bytes,
             reason,
-            deadline: now.after(delivery::timeout(state.as_bytes().len())),
+            deadline: now.after(delivery::timeout(bytes)),
         };
         self.deliveries.start(request, delivery);
         let purpose = match reason {
@@ -233,6 +287,7 @@ impl StepContext<'_> {
             purpose,
             key: key.clone(),
             state: state.clone(),
+            more_rows: more_rows.clone(),
             acks: AckMode::Durable,
         };
         self.send(to, message);

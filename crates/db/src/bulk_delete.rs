@@ -3,11 +3,11 @@
 //! Such a deletion can take minutes, and a node can't always tell that its client has left, for example after
 //! a network failure. The client may be writing through another node by then.
 
-use stator_core::protocol::request::ListEntry;
+use stator_core::protocol::request::{ListEntry, Operation};
 use stator_core::ring::view::View;
 use stator_core::time::{Instant, MAX_CLOCK_SKEW, Now, WallTime};
 
-use crate::{Db, Error};
+use crate::{Db, Error, Mutation, Preconditions};
 
 /// A deletion of all the keys in a listing.
 #[derive(Clone, Copy, Debug)]
@@ -19,6 +19,21 @@ pub struct BulkDelete {
 impl BulkDelete {
     pub fn start(db: &Db<'_>) -> Self {
         Self { started_at: db.node.instant() }
+    }
+
+    /// Deletes a listed key unless it is newer than the deletion, and returns whether it did.
+    pub async fn delete(self, db: &Db<'_>, entry: ListEntry) -> Result<bool, Error> {
+        if self.spares(db, &entry).await? {
+            return Ok(false);
+        }
+        if entry.key.bucket().is_strong() {
+            return db
+                .write(entry.key, Mutation::Delete, Preconditions::default())
+                .await
+                .map(|_| true);
+        }
+        let delete = Operation::Delete { key: entry.key, quorum: db.quorum, is_bulk: true };
+        db.write_row(delete).await.map(|_| true)
     }
 
     /// Whether a listed key must stay, because it was written after the deletion began.

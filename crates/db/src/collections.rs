@@ -70,7 +70,7 @@ impl Db<'_> {
             let state = self.read_strong(key).await?;
             return self.strong_document(state.value(), kind).await;
         }
-        TypedObject::read(self, key)
+        TypedObject::read_whole(self, key)
             .await?
             .require_kind(kind)
             .await?

@@ -1,6 +1,6 @@
 //! The database handle: its timeouts and limits, and the primitive operations behind all calls.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -13,6 +13,7 @@ use stator_core::protocol::request::{
     GetResponse, ListPage, ListRequest, NewValue, Operation, Precedence, PutRequest, PutResponse,
     RequestError, Response, StrongRequest, StrongResponse,
 };
+use stator_core::protocol::snapshot::MemberQuery;
 use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
 use stator_core::time::{Instant, WallTime};
 use stator_core::token::PartitionCount;
@@ -20,6 +21,9 @@ use stator_core::types::TypeError;
 
 use crate::budget::UNMETERED;
 use crate::{Error, Node, RequestBudget, SizeLimit};
+
+/// A [`Db::probe`] gets this fraction of the time.
+pub(crate) const PROBE_SHARE: u32 = 4;
 
 /// The delay before retrying a request to enable types.
 const ENABLE_TYPES_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -156,12 +160,24 @@ impl<'a> Db<'a> {
         }
     }
 
+    /// Returns a handle for a strict read of all members that the request can do without.
+    pub(crate) fn probe(&self) -> Self {
+        self.clone().with_total_timeout(self.remaining() / PROBE_SHARE)
+    }
+
     /// Whether the client prefers a response from fewer replicas to an error.
     pub(crate) fn is_sloppy(&self, bucket: &BucketName) -> bool {
+        self.uses_fallbacks(bucket) && self.quorum.r.is_none() && self.quorum.pr.is_none()
+    }
+
+    pub(crate) fn uses_fallbacks(&self, bucket: &BucketName) -> bool {
         let mode = self.quorum.mode.or_else(|| self.node.view().bucket(bucket).mutable.quorum.mode);
         mode.unwrap_or_default() == QuorumMode::Sloppy
-            && self.quorum.r.is_none()
-            && self.quorum.pr.is_none()
+    }
+
+    /// Whether all members read and write several rows of a typed object at once (rule 24).
+    pub(crate) fn has_commands(&self) -> bool {
+        self.has_format(DataFormat::THIRD)
     }
 
     /// Whether data may be written that needs this format (rule 29).
@@ -200,10 +216,21 @@ impl<'a> Db<'a> {
 
     /// Reads an object as stored. For a set or map, this returns only the head.
     pub async fn get_row(&self, key: ObjectKey) -> Result<GetResponse, Error> {
-        match self
-            .read(|| Operation::Get { key: key.clone(), quorum: self.quorum, with_context: true })
-            .await?
-        {
+        self.get_rows(key, None).await
+    }
+
+    /// Reads an object as stored, with these members if it is a set or map.
+    pub(crate) async fn get_rows(
+        &self,
+        key: ObjectKey,
+        members: Option<MemberQuery>,
+    ) -> Result<GetResponse, Error> {
+        let with_context = !matches!(members, Some(MemberQuery::Named(_)));
+        let members = members.map(Arc::new);
+        let quorum = self.quorum;
+        let get =
+            || Operation::Get { key: key.clone(), quorum, with_context, members: members.clone() };
+        match self.read(get).await? {
             Response::Get(reply) => Ok(*reply),
             _ => Err(Error::UnexpectedResponse),
         }
@@ -264,7 +291,12 @@ impl<'a> Db<'a> {
             let unrestricted = self.node.unrestricted();
             let node = unrestricted.as_deref().map_or(self.node, |node| node as &dyn Node);
             let quorum = QuorumSettings { r: Some(level), ..QuorumSettings::default() };
-            let read = Operation::Get { key: request.key.clone(), quorum, with_context: false };
+            let read = Operation::Get {
+                key: request.key.clone(),
+                quorum,
+                with_context: false,
+                members: None,
+            };
             // If this fails, the next attempt is refused too.
             let _ = node.request(read, self.remaining() / 4).await;
         }

@@ -71,12 +71,7 @@ impl Error {
 
     /// Whether a read failed because too few replicas responded.
     pub const fn is_unavailable(&self) -> bool {
-        matches!(
-            self,
-            Self::Request(
-                RequestError::NotEnoughReplicas { .. } | RequestError::ReadTimeout { .. }
-            )
-        )
+        matches!(self, Self::Request(error) if error.is_unavailable())
     }
 
     /// Whether a write was refused because a collection round has passed since its read.

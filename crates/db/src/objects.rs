@@ -101,7 +101,12 @@ impl Db<'_> {
         if reply.state.entries().is_empty() {
             return Ok(reply);
         }
-        let object = TypedObject::new(self, key, reply);
+        let mut object = TypedObject::new(self, key, reply);
+        if object.head.container(self.now()).is_some()
+            && let Some(whole) = object.reread_whole().await?
+        {
+            object = whole;
+        }
         let content = match object.value(MAX_DOCUMENT_BYTES).await? {
             Some(document) => {
                 let value = self.to_value(&document, object.head.expires_at).await?;
@@ -112,7 +117,8 @@ impl Db<'_> {
             None => Content::Tombstone,
         };
         let state = object.head.to_plain_state(&object.reply.state, content);
-        Ok(GetResponse { digest: EncodedState::from_state(&state).digest(), state, ..object.reply })
+        let digest = EncodedState::from_state(&state).digest();
+        Ok(GetResponse { digest, state, members: None, ..object.reply })
     }
 
     /// Stores a value, replacing the versions that the context covers.
@@ -136,7 +142,7 @@ impl Db<'_> {
         if context.is_some() {
             return self.put_row(key, context, NewValue::Tombstone, Precedence::Newest).await;
         }
-        self.write_row(Operation::Delete { key, quorum: self.quorum }).await
+        self.write_row(Operation::Delete { key, quorum: self.quorum, is_bulk: false }).await
     }
 
     /// Changes an object in any bucket.
@@ -257,21 +263,27 @@ impl Db<'_> {
         }
         let (document, expiry) =
             (self.parse_document(&value).await?, value.metadata.expires_at.into());
+        let expires_at = self.expires_at(key.bucket(), expiry);
         if let Some(context) = &context {
+            if document.kind().container().is_some()
+                && let Some(ack) =
+                    typed::replace_seen(self, &key, &document, expires_at, context).await?
+            {
+                return Ok(ack);
+            }
             typed::check_put_kind(self, &key, context, document.kind()).await?;
         }
         let Some(container) = document.kind().container().filter(|_| context.is_some()) else {
             let outcome = self.update(&key, &Update::Set(document), expiry).await?;
             return outcome.ack.ok_or(Error::UnexpectedResponse);
         };
-        // Keep the members that the context doesn't cover.
+        // The context's floor keeps the members that were inserted after it.
         let update = Update::with_members_of(document);
         self.prepare_update(&update).await?;
         let adds_data = typed::check_insertion(self, &key, container, &update).await?;
         let tombstone = if adds_data { NewValue::Replacement } else { NewValue::Tombstone };
         let delete_reply =
             self.put_row(key.clone(), context, tombstone, Precedence::Newest).await?;
-        let expires_at = self.expires_at(key.bucket(), expiry);
         let inserted = typed::insert_as_sibling(self, &key, container, &update, expires_at).await;
         let outcome = inserted.map_err(Error::after_write)?;
         Ok(outcome.ack.unwrap_or(delete_reply))

@@ -61,6 +61,11 @@ impl Rows {
         }
     }
 
+    fn mark_written(&mut self, key: ObjectKey) {
+        self.pending.remove(&key);
+        self.written.insert(key);
+    }
+
     fn take_pending(&mut self) -> BTreeMap<ObjectKey, Seen> {
         self.pending_bytes = 0;
         std::mem::take(&mut self.pending)
@@ -106,11 +111,16 @@ impl<'a> ConfirmedReads<'a> {
                 match (key, &response, &mut *self.rows.lock()) {
                     (Some(key), Response::Get(read), rows) => {
                         rows.add(&key, read.seen(), response.bytes());
+                        for row in read.members.iter().flatten() {
+                            let state = row.outline.clone();
+                            rows.add(&row.key, Seen { state, ..read.seen() }, 0);
+                        }
                     }
-                    (Some(key), Response::Put(_), rows) => {
-                        rows.pending.remove(&key);
-                        rows.written.insert(key);
-                    }
+                    (Some(key), Response::Put(put), rows) => match &put.receipt {
+                        None => rows.mark_written(key),
+                        Some(receipt) => (receipt.head.iter().chain(&receipt.members))
+                            .for_each(|row| rows.mark_written(row.key.clone())),
+                    },
                     _ => {}
                 }
                 response
@@ -269,8 +279,9 @@ impl Db<'_> {
         let values = head
             .independent_siblings(state)
             .filter_map(|sibling| sibling.live(WallTime::default()));
-        let mut expiries =
-            values.filter_map(|value| value.metadata.expires_at).chain(head.expires_at);
+        let mut expiries = values
+            .filter_map(|value| value.metadata.expires_at)
+            .chain(head.expires_at.filter(|_| !head.is_deleted));
         if expiries.any(|expiry| view.is_disputed(expiry, self.now())) {
             return Err(RequestError::ClocksDisagree);
         }
@@ -320,8 +331,12 @@ impl Db<'_> {
             result => return result,
         }
         // A state from before a collection round must not be sent (rule 13).
-        let read =
-            Operation::Get { key: key.clone(), quorum: self.all_primaries(), with_context: false };
+        let read = Operation::Get {
+            key: key.clone(),
+            quorum: self.all_primaries(),
+            with_context: false,
+            members: None,
+        };
         match self.node.request(read, self.remaining()).await? {
             Response::Get(read) if read.state.is_unwritten() => Ok(()),
             Response::Get(read) => self.send_confirmation(key, read.seen()).await,

@@ -268,7 +268,7 @@ impl Db<'_> {
         if !verdict::has_unseen_write(&row.state, current) {
             return self.judge_unmerged(key, &row.state, reply).await;
         }
-        if row.state.newest_renewal().is_some() && !self.can_renew_plain() {
+        if row.state.needs_third_format() && !self.has_format(DataFormat::THIRD) {
             return Ok(RescueOutcome::Conflict(RescueConflict::OldMembers));
         }
         let rule = self.node.view().bucket(key.bucket()).fixed.conflicts.max(current.rule());

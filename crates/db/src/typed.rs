@@ -2,11 +2,14 @@
 //!
 //! ```text
 //! a counter:       get the head
-//! some members:    get the head and those members
-//! a set or a map:  get the head -> list its members, or query their index
+//! some members:    get the head with those members
+//! a set or a map:  get the head with all members, or if they are too many, list them
+//! a count or rank: get the head -> query the members' index
 //! ```
 
+mod command;
 mod index;
+mod replace;
 mod update;
 
 use bytes::Bytes;
@@ -17,12 +20,15 @@ use stator_core::protocol::members::IndexQuery;
 use stator_core::protocol::request::{
     GetResponse, ListEntry, ListPage, ListPosition, ListRequest, MemberListing, RequestError,
 };
+use stator_core::protocol::snapshot::{MAX_SNAPSHOT_BYTES, MAX_SNAPSHOT_ROWS, MemberQuery};
 use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::time::Stamp;
 use stator_core::types::{
-    Document, Head, Kind, Positions, Rank, Score, ScoreRange, TypeError, member_value,
+    Document, Head, Kind, Positions, Rank, Removal, Score, ScoreRange, Seen, TypeError,
+    member_value,
 };
 
+pub(crate) use self::replace::{remove_copied, replace_seen};
 pub use self::update::UpdateOutcome;
 pub(crate) use self::update::{
     check_insertion, check_put_kind, insert_as_sibling, put, retry, trim, update,
@@ -43,7 +49,7 @@ const PAGE_SIZE: u32 = 1024;
 /// The maximum number of attempts for a request that keeps racing with collection rounds.
 const MAX_ATTEMPTS: usize = 4;
 
-/// A typed object whose head was read.
+/// A typed object whose head was read, perhaps together with all its members.
 pub(crate) struct TypedObject<'a> {
     db: &'a Db<'a>,
     key: &'a ObjectKey,
@@ -82,6 +88,22 @@ impl<'a> TypedObject<'a> {
         Ok(Self::new(db, key, db.get_row(key.clone()).await?))
     }
 
+    /// Reads the head and, at the same instant, all members, unless they are too many.
+    pub(crate) async fn read_whole(db: &'a Db<'a>, key: &'a ObjectKey) -> Result<Self, Error> {
+        let members = db.has_commands().then_some(MemberQuery::All);
+        Ok(Self::new(db, key, db.get_rows(key.clone(), members).await?))
+    }
+
+    /// Reads the head again, with all members. Returns `None` if they are too many, or if that read is behind this one.
+    pub(crate) async fn reread_whole(&self) -> Result<Option<Self>, Error> {
+        if !self.db.has_commands() || self.reply.members.is_some() {
+            return Ok(None);
+        }
+        let whole = Self::read_whole(self.db, self.key).await?;
+        let is_current = whole.reply.state.vector().includes(self.reply.state.vector());
+        Ok((is_current && whole.reply.members.is_some()).then_some(whole))
+    }
+
     /// Reads the head and the members in `names`. Missing members are omitted from the result.
     pub(crate) async fn read_with_members(
         db: &'a Db<'a>,
@@ -116,6 +138,15 @@ impl<'a> TypedObject<'a> {
     /// Reads the full value, or `None` if the object has no typed value. Fails if the members exceed
     /// `max_bytes`.
     pub(crate) async fn value(&self, max_bytes: usize) -> Result<Option<Document>, Error> {
+        self.value_for_removal(max_bytes, None).await
+    }
+
+    /// Like [`Self::value`], and adds the rows that were read to `removal`.
+    pub(crate) async fn value_for_removal(
+        &self,
+        max_bytes: usize,
+        mut removal: Option<&mut Removal>,
+    ) -> Result<Option<Document>, Error> {
         let now = self.db.now();
         let Some(container) = self.head.container(now) else {
             return Ok(self.head.live(now).cloned());
@@ -123,7 +154,8 @@ impl<'a> TypedObject<'a> {
         let (mut value, mut after, mut bytes) = (Document::empty(container), None, 0);
         loop {
             let is_later_page = after.is_some();
-            let page = self.page(container, after, PAGE_SIZE).await?;
+            let page =
+                self.page_for_removal(container, after, PAGE_SIZE, removal.as_deref_mut()).await?;
             for member in page.members {
                 bytes += member.name.len() + member.value.bytes();
                 value.insert(member.name, member.value);
@@ -143,6 +175,12 @@ impl<'a> TypedObject<'a> {
     /// the key has a new value.
     async fn is_deleted_since(&self) -> Result<bool, Error> {
         let current = TypedObject::read(self.db, self.key).await?;
+        let is_new_delete = |entry: &Entry| {
+            matches!(entry.cell, Cell::Deleted(_)) && !self.reply.state.vector().covers(entry.dot)
+        };
+        if current.reply.state.entries().iter().any(is_new_delete) {
+            return if current.head.is_deleted { Ok(true) } else { Err(Error::Contended) };
+        }
         let generations = self.reply.generation.zip(current.reply.generation);
         if current.head.floor <= self.head.floor && generations.is_none_or(|(old, new)| new <= old)
         {
@@ -216,8 +254,16 @@ impl<'a> TypedObject<'a> {
 
     /// Counts the members, stopping early once there are at least `threshold`.
     pub(crate) async fn count(&self, threshold: usize) -> Result<usize, Error> {
+        // One read shows that a deleted collection is empty, where the steps below need five.
+        if self.head.is_deleted
+            && let Some(whole) = Box::pin(self.reread_whole()).await?
+            && whole.head.container(self.db.now()) == self.head.container(self.db.now())
+        {
+            return Ok(whole.count_once(threshold).await?.unwrap_or(0));
+        }
         let Some(count) = self.count_once(threshold).await? else { return Ok(0) };
-        if count > 0 || self.head.container(self.db.now()).is_none() {
+        if count > 0 || self.reply.members.is_some() || self.head.container(self.db.now()).is_none()
+        {
             return Ok(count);
         }
         // A count reads the members at different times, so it can miss all of a set whose members keep being replaced.
@@ -294,11 +340,29 @@ impl<'a> TypedObject<'a> {
         after: Option<ListPosition>,
         limit: u32,
     ) -> Result<Page, Error> {
+        self.page_for_removal(container, after, limit, None).await
+    }
+
+    async fn page_for_removal(
+        &self,
+        container: Container,
+        after: Option<ListPosition>,
+        limit: u32,
+        mut removal: Option<&mut Removal>,
+    ) -> Result<Page, Error> {
         let scope = self.db.budget.scope();
         let page = self.list_rows(&self.db.with_budget(&scope), after, limit).await?;
         let mut members = Vec::with_capacity(page.entries.len());
         for row in page.entries {
-            let Some((name, value)) = self.decode_member(&row, container) else { continue };
+            let member = self.decode_member(&row, container);
+            // A large collection may have any number of removed rows.
+            if let Some(removal) = removal.as_mut().filter(|removal| removal.fits_one_command())
+                && (member.is_some() || self.reply.members.is_some())
+            {
+                self.db.budget.reserve(MEMBER_BYTES + row.position.0.len()).await?;
+                removal.add_row(&row.key.detached(), &row.outline);
+            }
+            let Some((name, value)) = member else { continue };
             let value_bytes = match &value {
                 Document::Register(bytes) => bytes.len(),
                 _ if container == Container::Set => 0,
@@ -331,6 +395,9 @@ impl<'a> TypedObject<'a> {
         after: Option<ListPosition>,
         limit: u32,
     ) -> Result<ListPage, Error> {
+        if let (None, Some(rows)) = (&after, &self.reply.members) {
+            return Ok(ListPage { entries: rows.clone(), ..ListPage::default() });
+        }
         self.list_or_query(db, after, limit, None).await
     }
 
@@ -381,6 +448,10 @@ impl<'a> TypedObject<'a> {
                 page => return page,
             }
         }
+        // That primary may have missed the delete, which a fallback has shown in the head.
+        if self.head.is_deleted {
+            return Ok(ListPage::default());
+        }
         let quorum = QuorumSettings { r: Some(Level::One), ..request.quorum };
         db.list(ListRequest { quorum, ..request }).await
     }
@@ -390,7 +461,7 @@ impl<'a> TypedObject<'a> {
         &self,
         container: Container,
         names: &[Bytes],
-        rows: &[GetResponse],
+        rows: &[Seen],
     ) -> Option<Document> {
         if self.head.container(self.db.now()) != Some(container) {
             return None;
@@ -411,13 +482,26 @@ fn too_many_members(max_bytes: usize) -> Error {
     ))
 }
 
-/// Reads the head and the rows of the members in `names`.
+/// Reads the head and the rows of the members in `names`, at one instant if they fit into a snapshot.
 async fn read_rows(
     db: &Db<'_>,
     key: &ObjectKey,
     container: Container,
     names: &[Bytes],
-) -> Result<(GetResponse, Vec<GetResponse>), Error> {
+) -> Result<(GetResponse, Vec<Seen>), Error> {
+    let key_bytes = key.key().as_bytes().len();
+    let name_bytes: usize = names.iter().map(|name| key_bytes + name.len()).sum();
+    if (1..=MAX_SNAPSHOT_ROWS).contains(&names.len())
+        && name_bytes <= MAX_SNAPSHOT_BYTES
+        && db.has_commands()
+    {
+        db.budget.spend(names.len() * ROW_STEPS + name_bytes).await;
+        let keys = names.iter().map(|name| key.member_key(container, name)).collect();
+        let mut head = db.get_rows(key.clone(), Some(MemberQuery::Named(keys))).await?;
+        if let Some(rows) = head.take_seen_members() {
+            return Ok((head, rows));
+        }
+    }
     // Read the head last, so that it is at least as new as the members in earlier batches.
     let key_at = |index: usize| {
         names.get(index).map_or_else(|| key.clone(), |name| key.member_key(container, name))
@@ -430,7 +514,8 @@ async fn read_rows(
             rows.push(reply?);
         }
     }
-    Ok((rows.pop().ok_or(Error::UnexpectedResponse)?, rows))
+    let head = rows.pop().ok_or(Error::UnexpectedResponse)?;
+    Ok((head, rows.into_iter().map(GetResponse::into_seen).collect()))
 }
 
 /// The memory needed to hold a field's value as a document and as a string, excluding its row.

@@ -8,7 +8,7 @@ use stator_core::protocol::request::{
 };
 use stator_core::strong::{Change, Condition, Refusal, Revision, Write};
 use stator_core::time::WallTime;
-use stator_core::types::{self, Head, Kind, TypeError, Update, has_rival_heads};
+use stator_core::types::{self, Head, Kind, Removal, TypeError, Update, has_rival_heads};
 
 use crate::typed::{self, TypedObject};
 use crate::{
@@ -22,6 +22,8 @@ pub struct Lookup {
     /// omitted.
     pub value: Option<Value>,
     seen: Seen,
+    /// The members that [`Db::copy`] has copied.
+    copied: Option<Box<Removal>>,
     _reservation: Option<RequestBudget>,
 }
 
@@ -35,7 +37,8 @@ enum Seen {
 
 impl Lookup {
     /// The result for an invalid key, which can't exist.
-    pub const MISSING: Self = Self { value: None, seen: Seen::Missing, _reservation: None };
+    pub const MISSING: Self =
+        Self { value: None, seen: Seen::Missing, copied: None, _reservation: None };
 
     pub fn expires_at(&self) -> Option<WallTime> {
         self.value.as_ref()?.metadata.expires_at
@@ -69,7 +72,7 @@ impl Db<'_> {
             }
             _ => return Err(Error::UnexpectedResponse),
         };
-        Ok(Lookup { value, seen, _reservation: Some(scope) })
+        Ok(Lookup { value, seen, copied: None, _reservation: Some(scope) })
     }
 
     /// Reads a key's value without the context needed to write it back. Its memory stays reserved until the
@@ -103,7 +106,7 @@ impl Db<'_> {
         if key.bucket().is_strong() {
             return strong::read_operation(key);
         }
-        Operation::Get { key: key.clone(), quorum: self.quorum, with_context }
+        Operation::Get { key: key.clone(), quorum: self.quorum, with_context, members: None }
     }
 
     /// Stores a value without reading the key first.
@@ -169,8 +172,11 @@ impl Db<'_> {
         self.delete(key, context).await.map(|_| exists)
     }
 
-    /// Deletes the value that was read as `current`. A later write survives.
+    /// Deletes the value that was read or copied as `current`. A later write survives.
     pub async fn remove_observed(&self, key: ObjectKey, current: Lookup) -> Result<(), Error> {
+        if let Some(removal) = current.copied {
+            return Box::pin(typed::remove_copied(self, &key, *removal)).await;
+        }
         match current.seen {
             Seen::Missing => Ok(()),
             _ if current.value.is_none() => Ok(()),
@@ -260,7 +266,7 @@ impl Db<'_> {
     pub async fn copy(
         &self,
         from: &ObjectKey,
-        source: &Lookup,
+        source: &mut Lookup,
         to: ObjectKey,
     ) -> Result<bool, Error> {
         let Some(value) = source.value.clone() else { return Ok(false) };
@@ -273,13 +279,17 @@ impl Db<'_> {
                 let mut object = TypedObject::new(self, from, (**head).clone());
                 // Members are listed under the newest head. A counter must be copied as it was seen, since a rename
                 // leaves later increments behind.
+                let mut removal = None;
                 if has_members(&value) {
-                    object = TypedObject::read(self, from).await?;
+                    object = TypedObject::read_whole(self, from).await?;
+                    removal = Removal::new(object.reply.seen(), self.now())
+                        .filter(|_| self.has_commands());
                 }
-                let Some(document) = object.value(MAX_DOCUMENT_BYTES).await? else {
-                    return Ok(false);
-                };
+                let document =
+                    object.value_for_removal(MAX_DOCUMENT_BYTES, removal.as_mut()).await?;
+                let Some(document) = document else { return Ok(false) };
                 self.update(&to, &Update::Set(document), object.head.expires_at.into()).await?;
+                source.copied = removal.filter(Removal::fits_one_command).map(Box::new);
             }
         }
         Ok(true)
@@ -339,9 +349,11 @@ fn is_typed(state: &ObjectState) -> bool {
 }
 
 /// Whether a key without a value may get an earlier one back. For example, a renewal that the read has missed revives
-/// an expired value, and the next insertion reveals the members of an interrupted change of type.
+/// an expired value, the next insertion reveals the members of an interrupted change of type, and an earlier delete may
+/// have reached only one replica.
 fn may_return(state: &ObjectState, now: WallTime) -> bool {
-    Head::from_state(state).has_row_expired(state, now) || has_rival_heads(state)
+    let head = Head::from_state(state);
+    head.has_row_expired(state, now) || has_rival_heads(state) || head.is_deleted
 }
 
 /// Takes the newest value, unless it is deleted or expired. A state has several versions only if it was

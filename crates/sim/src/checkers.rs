@@ -75,6 +75,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     report("availability", availability::check(history));
     report("feed", history.feed.clone());
     report("expiry", history.expiry.clone());
+    report("ledger", history.ledger.clone());
     report("strong", history.strong.check());
     report("types", history.typed.iter().flat_map(ValueHistory::check).collect());
     report("commands", history.commands.iter().filter_map(CommandHistory::check).collect());

@@ -85,6 +85,13 @@ fn clear_local_fields(message: &mut ShardMessage) {
     {
         seen.generation = None;
     }
+    if let ShardMessage::ForwardPut { body, .. } = message
+        && let NewValue::Command(command) = &mut body.value
+    {
+        for seen in command.changes_mut().filter_map(|change| change.seen.as_mut()) {
+            seen.generation = None;
+        }
+    }
     if let ShardMessage::List { body, .. } = message
         && let Some(members) = &mut body.members
     {

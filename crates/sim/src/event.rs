@@ -97,6 +97,8 @@ pub enum Event {
     NextLifecycleCall(usize),
     /// A client creates a session that will expire.
     StartSession,
+    /// Several clients begin to share a collection.
+    StartEpisode,
     /// A sleeping task wakes up.
     WakeTask(u64),
     /// A task's request times out.
@@ -214,6 +216,7 @@ impl fmt::Display for DisplayEvent<'_> {
             Event::Operate(action) => write!(f, "an operator: {action:?}"),
             Event::NextTypedCall(client) => write!(f, "client {client} of typed objects continues"),
             Event::StartSession => write!(f, "a session begins"),
+            Event::StartEpisode => write!(f, "an episode begins"),
             Event::NextLifecycleCall(client) => {
                 write!(f, "client {client} of dropped buckets continues")
             }
@@ -281,7 +284,7 @@ fn fmt_operation(operation: &Operation, f: &mut fmt::Formatter<'_>) -> fmt::Resu
         Operation::Get { key, quorum, .. } => {
             write!(f, "get {} {}", DisplayKey(key), DisplayQuorum(quorum))
         }
-        Operation::Delete { key, quorum } => {
+        Operation::Delete { key, quorum, .. } => {
             write!(f, "delete {} {}", DisplayKey(key), DisplayQuorum(quorum))
         }
         Operation::Keys(request) => write!(f, "keys of {} after {:?}", request.node, request.after),

@@ -240,6 +240,8 @@ pub struct History {
     pub wire: Vec<String>,
     /// Sessions that were lost, or never freed.
     pub expiry: Vec<String>,
+    /// Updates of shared collections that were lost or torn.
+    pub ledger: Vec<String>,
     /// The reasons why the replicas did not converge.
     pub unconverged: Vec<String>,
     /// The time from healing to convergence, or `None` if the replicas never converged.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use stator_core::feature::DataFormat;
 use stator_core::hints::HintLimits;
 use stator_core::identity::{BootNumber, NodeId};
 use stator_core::lifecycle::Lifecycles;
@@ -263,6 +264,7 @@ impl Node {
             buckets: Arc::clone(&layout.buckets),
             lifecycles: Arc::clone(&self.lifecycles),
             suspected: Arc::new(suspected.collect()),
+            common_format: DataFormat::CURRENT,
             ..View::alone(layout.nodes[self.index])
         }
     }

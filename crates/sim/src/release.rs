@@ -128,8 +128,13 @@ impl Release {
                     _ => Self::Second,
                 }
             }
-            ShardMessage::Replicate { state, .. }
-                if state.decode().is_ok_and(|state| state.newest_renewal().is_some()) =>
+            ShardMessage::ForwardPut { body, .. } if matches!(body.value, NewValue::Command(_)) => {
+                Self::Current
+            }
+            ShardMessage::Read { members: Some(_), .. } => Self::Current,
+            ShardMessage::Replicate { state, more_rows, .. }
+                if !more_rows.is_empty()
+                    || state.decode().is_ok_and(|state| state.needs_third_format()) =>
             {
                 Self::Current
             }

@@ -145,6 +145,7 @@ fn ring_changes(stats: &RunStats) -> BTreeMap<&'static str, u64> {
         ("databases_converted", stats.databases_converted),
         ("leaders_killed", stats.leaders_killed),
         ("sessions_checked", stats.sessions_checked),
+        ("episodes_checked", stats.episodes_checked),
         ("upgraded", stats.nodes_upgraded),
         ("frames_to_old_nodes", stats.frames_to_old_nodes),
     ])

@@ -25,6 +25,7 @@ mod gray_failures;
 mod identities;
 mod inject;
 mod invariants;
+mod ledger;
 mod lifecycle;
 mod links;
 mod logs;
@@ -59,6 +60,7 @@ use clap::ValueEnum;
 use commands::CommandClients;
 use connections::PipelineClients;
 use consumers::Consumers;
+use ledger::Ledger;
 use lifecycle::LifecycleWorkload;
 use losses::Loss;
 use regions::RegionPlan;
@@ -273,6 +275,7 @@ pub struct World {
     tasks: Tasks,
     users: Option<Users>,
     sessions: Option<Sessions>,
+    ledger: Option<Ledger>,
     lifecycle: Option<LifecycleWorkload>,
     backups: Option<Backups>,
     consumers: Consumers,
@@ -329,6 +332,7 @@ pub fn run(config: RunConfig) -> RunOutput {
     world.check_lifecycle();
     world.check_choices();
     world.check_sessions();
+    world.check_ledger();
     world.finish()
 }
 
@@ -383,6 +387,7 @@ impl World {
             includes(config.life, Life::Commands),
             rng.child("command clients"),
         );
+        let shares_collections = includes(config.life, Life::Types) && config.life != Life::Upgrade;
         let config = RunConfig { life, ..config };
         let mut size_rng = rng.child("size");
         let random_count = *size_rng.pick(&[3, 4, 5, 5, 5, 7]);
@@ -477,6 +482,7 @@ impl World {
             commands,
             tasks: Tasks::default(),
             sessions: (has_all && !loses_region).then(|| Sessions::new(rng.child("sessions"))),
+            ledger: (shares_collections && !loses_region).then(|| Ledger::new(rng.child("ledger"))),
             users,
             lifecycle,
             backups,
@@ -540,6 +546,7 @@ impl World {
         self.start_commands();
         self.start_pipelines();
         self.start_session();
+        self.start_episode();
         self.schedule_user_change();
         self.start_lifecycle();
         self.start_backups();
@@ -602,6 +609,7 @@ impl World {
             Event::PollPipeline(client) => self.poll_pipeline(client),
             Event::NextLifecycleCall(client) => self.next_lifecycle_call(client),
             Event::StartSession => self.start_session(),
+            Event::StartEpisode => self.start_episode(),
             Event::WakeTask(wait_id) => self.resume_task(wait_id, None),
             Event::TaskTimeout(wait_id) => self.time_out_task(wait_id),
             Event::Arrive { call, node, request } => self.on_arrive(call, node, *request),

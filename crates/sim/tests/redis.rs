@@ -18,6 +18,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use stator_core::feature::DataFormat;
 use stator_core::membership::admin::{AdminResponse, AdminResult};
 use stator_core::object::ObjectKey;
 use stator_core::protocol::effect::{Effect, Effects, Input};
@@ -95,8 +96,14 @@ impl SingleNode {
 
     /// Creates a node from a seed. Nodes with different seeds mint under different actor ids.
     fn seeded(seed: u64) -> Self {
+        Self::with_format(seed, DataFormat::CURRENT)
+    }
+
+    /// Creates a node that writes as if its cluster had only this data format.
+    fn with_format(seed: u64, common_format: DataFormat) -> Self {
         let layout = Layout::minimal(1);
-        let view = Arc::new(View { ring: Some(layout.ring), ..View::alone(layout.nodes[0]) });
+        let alone = View::alone(layout.nodes[0]);
+        let view = Arc::new(View { ring: Some(layout.ring), common_format, ..alone });
         let config = ShardConfig::new(layout.nodes[0], layout.sealer);
         let shard = Shard::new(config, Rng::from_seed(seed).into_random(), Arc::clone(&view));
         let mut state = State {
@@ -326,12 +333,12 @@ fn commands_use_minimal_operations() {
     for (line, default_ops, strong_ops) in [
         ("GET k", 1, 1),
         ("SET k 1", 1, 1),
-        ("INCR k", 2, 1),
+        ("INCR k", 1, 1),
         ("EXPIRE text 100", 2, 2),
         ("DEL text", 2, 1),
-        ("HSET k field 1", 4, 2),
-        ("HGET hash field", 2, 1),
-        ("HGETALL hash", 2, 1),
+        ("HSET k field 1", 1, 2),
+        ("HGET hash field", 1, 1),
+        ("HGETALL hash", 1, 1),
     ] {
         for (database, expected) in [(0, default_ops), (STRONG, strong_ops)] {
             let node = SingleNode::new();

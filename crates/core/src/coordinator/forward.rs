@@ -13,16 +13,16 @@ use crate::identity::NodeId;
 use crate::object::ObjectKey;
 use crate::protocol::effect::Timer;
 use crate::protocol::message::ShardMessage;
-use crate::protocol::request::{PutRequest, PutResponse, RequestError};
+use crate::protocol::request::{NewValue, PutRequest, PutResponse, RequestError};
 use crate::quorum::QuorumMode;
-use crate::ring::Ring;
+use crate::ring::{Ring, RingVersion};
 
 use super::Progress;
 use super::PutOrigin;
 use super::RequestInfo;
 use super::postponed::PostponedRequest;
-use super::put::Put;
 use super::put::regions::region_confirms;
+use super::put::{PendingCommand, Put};
 use super::tally::Thresholds;
 use crate::peers::budget::Foreground;
 use crate::peers::{RequestKind, TieBreak};
@@ -168,6 +168,16 @@ impl Forward {
     /// Returns the request and its metadata for a later retry.
     pub(super) fn to_postponed(&self) -> (&RequestInfo, PostponedRequest) {
         (&self.info, PostponedRequest::Put(self.origin, self.request.clone()))
+    }
+
+    /// Returns the request, if it is a command. Those are minted in batches.
+    pub(super) fn to_command(&self) -> Option<PendingCommand> {
+        matches!(self.request.value, NewValue::Command(_)).then(|| PendingCommand {
+            info: self.info,
+            origin: self.origin,
+            sender_ring: RingVersion::NONE,
+            request: self.request.clone(),
+        })
     }
 
     /// Mints the put at this node. If that fails, the put is refused or tried again later.

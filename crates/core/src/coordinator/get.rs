@@ -9,6 +9,7 @@
 mod finish;
 mod responses;
 mod restart;
+mod snapshots;
 
 use std::sync::Arc;
 
@@ -20,6 +21,7 @@ use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::message::{ReadKind, ReadResponse, ShardMessage};
 use crate::protocol::observe::Observation;
 use crate::protocol::request::{GetResponse, RequestError};
+use crate::protocol::snapshot::MemberQuery;
 use crate::quorum::QuorumSettings;
 use crate::ring::transfer::Epoch;
 use crate::ring::{RegionId, Ring};
@@ -33,10 +35,19 @@ use crate::step::{Event, StepContext, UnknownState};
 use finish::NextAction;
 use responses::{ReadPayload, Responses};
 
+/// The rows that a get reads, and its quorum.
+#[derive(Clone, Debug)]
+pub struct GetRequest {
+    pub key: ObjectKey,
+    pub members: Option<Arc<MemberQuery>>,
+    pub quorum: QuorumSettings,
+}
+
 #[derive(Clone, Debug)]
 pub struct Get {
     info: RequestInfo,
     key: ObjectKey,
+    members: Option<Arc<MemberQuery>>,
     tally: Tally,
     responses: Responses,
     /// Replicas not yet contacted, in order of preference.
@@ -80,12 +91,11 @@ impl Get {
     /// Sends reads to as many replicas as the quorum needs.
     pub fn start(
         info: RequestInfo,
-        key: ObjectKey,
-        quorum: &QuorumSettings,
+        request: GetRequest,
         ring: &Ring,
         cx: &mut StepContext<'_>,
     ) -> Result<(Box<Self>, GetProgress), RequestError> {
-        Self::start_at(None, CollectRound::default(), info, key, quorum, ring, cx)
+        Self::start_at(None, CollectRound::default(), info, request, ring, cx)
     }
 
     /// Like [`Self::start`], but runs at no earlier than `required_epoch` and `min_round`.
@@ -93,8 +103,7 @@ impl Get {
         required_epoch: Option<Epoch>,
         min_round: CollectRound,
         info: RequestInfo,
-        key: ObjectKey,
-        quorum: &QuorumSettings,
+        GetRequest { key, members, quorum }: GetRequest,
         newest_ring: &Ring,
         cx: &mut StepContext<'_>,
     ) -> Result<(Box<Self>, GetProgress), RequestError> {
@@ -103,13 +112,14 @@ impl Get {
         let read_ring =
             cx.view.old_ring(placement.read_ring.version).or_else(|| cx.view.ring.clone());
         let plan =
-            ReadPlan::new(cx.view, &placement, cx.view.region, key.bucket(), partition, quorum)?;
+            ReadPlan::new(cx.view, &placement, cx.view.region, key.bucket(), partition, &quorum)?;
         let ReadPlan { epoch, n, primaries, thresholds, .. } = plan;
         let ReadTargets { initial, spare } =
             ReadTargets::choose(RequestKind::Read, &plan, TieBreak::from(&key), cx)?;
         let Some(read_ring) = read_ring else { return Err(RequestError::NotMember) };
         let mut get = Box::new(Self {
             info,
+            members: members.map(|members| members.resolve(key.generation())),
             key,
             tally: Tally::new(thresholds),
             responses: Responses::default(),
@@ -118,7 +128,7 @@ impl Get {
             primary_count: primaries.len() as u8,
             round: None,
             min_round,
-            quorum: *quorum,
+            quorum,
             epoch,
             ring: read_ring,
             region: cx.view.region,
@@ -147,9 +157,8 @@ impl Get {
         &self.info
     }
 
-    /// The key and quorum options of the request.
-    pub(super) fn key_and_quorum(&self) -> (ObjectKey, QuorumSettings) {
-        (self.key.clone(), self.quorum)
+    pub(super) fn to_request(&self) -> GetRequest {
+        GetRequest { key: self.key.clone(), members: self.members.clone(), quorum: self.quorum }
     }
 
     /// Reads from another replica. Requests its digest if a state has been received or is in flight, and its
@@ -181,15 +190,24 @@ impl Get {
         self.responses.record_request(node, kind, cx.now.instant);
         let (request, key) = (self.info.id, self.key.clone());
         let (epoch, round) = (self.epoch, self.min_round);
-        cx.send(node, ShardMessage::Read { request, epoch, round, key, kind });
+        let members = self.members.clone();
+        cx.send(node, ShardMessage::Read { request, epoch, round, key, members, kind });
     }
 
     fn read_local(&mut self, cx: &mut StepContext<'_>) {
         cx.advance_round(&self.key, self.min_round);
-        match cx.readable_with_digest(&self.key) {
-            Ok((state, round)) => {
+        let read = match &self.members {
+            None => cx
+                .readable_with_digest(&self.key)
+                .map(|(state, round)| (ReadPayload::State(state), round)),
+            Some(members) => cx
+                .readable_snapshot(&self.key, members)
+                .map(|(snapshot, round)| (ReadPayload::from_snapshot(Arc::new(snapshot)), round)),
+        };
+        match read {
+            Ok((payload, round)) => {
                 self.record_round(round);
-                self.responses.record_response(cx.view.me, round, ReadPayload::State(state));
+                self.responses.record_response(cx.view.me, round, payload);
             }
             Err(UnknownState) => self.tally.mark_failed(cx.view.me),
         }
@@ -205,6 +223,7 @@ impl Get {
             ReadResponse::State(state) => {
                 ReadPayload::State(state.map(|encoded| (encoded.digest(), encoded)))
             }
+            ReadResponse::Snapshot(snapshot) => ReadPayload::from_snapshot(snapshot),
             ReadResponse::Digest(digest) => ReadPayload::Digest(digest),
             ReadResponse::Unknown | ReadResponse::Behind(_) => return self.fail(from),
         };
@@ -251,7 +270,7 @@ impl Get {
         }
         self.record_round(round);
         let kind = match &response {
-            ReadResponse::State(_) => ReadKind::State,
+            ReadResponse::State(_) | ReadResponse::Snapshot(_) => ReadKind::State,
             _ => ReadKind::Digest,
         };
         if let Some(sent_at) = self.responses.requested_at(from, kind) {

@@ -127,7 +127,7 @@ impl List {
     ) -> ListProgress {
         match event {
             Event::Response(from, ShardMessage::ListResponse { page, .. }) => {
-                self.on_response(from, page, ring, cx)
+                self.on_response(from, page.map(|page| *page), ring, cx)
             }
             Event::NotSent(peer) | Event::LinkDown(peer) => self.on_unreachable(peer, ring, cx),
             Event::Hedge => self.on_hedge(ring, cx),

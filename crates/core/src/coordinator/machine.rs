@@ -2,21 +2,23 @@
 //! request's next [`Step`].
 
 use crate::object::ObjectKey;
+use crate::object::context::Context;
 use crate::protocol::effect::Effect;
 use crate::protocol::message::RequestId;
-use crate::protocol::request::{ClientRequestId, GetResponse, Operation, RequestError, Response};
+use crate::protocol::request::{
+    ClientRequestId, GetResponse, Operation, PutRequest, RequestError, Response,
+};
 use crate::quorum::QuorumSettings;
 use crate::ring::{Ring, RingVersion};
-use crate::time::Deadline;
 
 use super::Progress;
 use super::RequestInfo;
 use super::fetch::Fetch;
 use super::forward::{Forward, ForwardProgress};
-use super::get::{Get, GetProgress};
+use super::get::{Get, GetProgress, GetRequest};
 use super::list::{List, ListProgress};
 use super::postponed::{Postponed, PostponedRequest};
-use super::put::Put;
+use super::put::{PendingCommand, Put};
 use super::read_repair::ReadRepair;
 use crate::step::{Event, StepContext};
 
@@ -43,6 +45,43 @@ pub enum GetOrigin {
     Client { client: ClientRequestId, with_context: bool },
     /// A delete without a context, which first reads the versions to delete.
     Delete(DeleteRequest),
+    /// A write of this shard, which decides by itself what follows a failed read.
+    Write(Reader),
+}
+
+/// A write that needs a read.
+#[derive(Clone, Debug)]
+pub enum Reader {
+    /// The commands of a queue.
+    Commands(QueueId),
+    Delete(Box<ExactDelete>),
+}
+
+/// Identifies the commands that share a read. The queues of one key are adjacent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct QueueId {
+    pub key_hash: u64,
+    pub number: u64,
+}
+
+/// A delete of a collection, which reads the members to remove.
+#[derive(Clone, Debug)]
+pub struct ExactDelete {
+    pub info: RequestInfo,
+    pub client: ClientRequestId,
+    /// The client's context, if it has sent one.
+    pub context: Option<Context>,
+    /// The write that deletes the collection by a floor, if it can't be exact.
+    pub fallback: PutRequest,
+    /// Whether all primaries are read, since a quorum was behind the context.
+    pub reads_all: bool,
+}
+
+#[derive(Clone, Debug)]
+pub struct ReadFailure {
+    pub error: RequestError,
+    /// Whether another read may succeed shortly.
+    pub is_transient: bool,
 }
 
 /// A delete without a context, to be continued after its read.
@@ -53,8 +92,7 @@ pub struct DeleteRequest {
     pub key: ObjectKey,
     /// The quorums of the read and of the write.
     pub quorum: QuorumSettings,
-    /// The deadline for the read and the write together.
-    pub deadline: Deadline,
+    pub is_bulk: bool,
 }
 
 /// The status of a request after an event.
@@ -70,7 +108,11 @@ pub enum Step {
     /// The request hit a transient error before writing anything, and will be retried shortly.
     Postponed(Box<Postponed>),
     /// The read phase of a delete returned these versions.
-    ReadForDelete(DeleteRequest, Box<GetResponse>),
+    ReadForDelete(Box<(RequestInfo, DeleteRequest)>, Box<GetResponse>),
+    /// The read for a write has ended.
+    ReadForWrite(Box<(Reader, Result<Box<GetResponse>, ReadFailure>)>),
+    /// No other node takes this command, so this one should mint it.
+    MintCommand(Box<PendingCommand>),
 }
 
 impl From<Progress> for Step {
@@ -97,6 +139,9 @@ impl Machine {
             Self::Forward(forward) => {
                 let mut progress = forward.on_event(event, ring, cx);
                 if matches!(progress, ForwardProgress::MintLocally) {
+                    if let Some(command) = forward.to_command() {
+                        return Step::MintCommand(Box::new(command));
+                    }
                     match forward.mint_locally(ring, cx) {
                         Ok(put) => {
                             *self = Self::Put(put);
@@ -127,6 +172,24 @@ fn postpone(info: RequestInfo, request: PostponedRequest, error: RequestError) -
     Step::Postponed(Box::new(Postponed { info, request, ring: RingVersion::NONE, error }))
 }
 
+/// Postpones the client request behind a get.
+fn postpone_get(get: &Get, origin: &GetOrigin, error: RequestError) -> Step {
+    let GetRequest { key, members, quorum } = get.to_request();
+    let (client, operation) = match *origin {
+        GetOrigin::Client { client, with_context } => {
+            (client, Operation::Get { key, quorum, with_context, members })
+        }
+        GetOrigin::Delete(DeleteRequest { client, is_bulk, .. }) => {
+            (client, Operation::Delete { key, quorum, is_bulk })
+        }
+        GetOrigin::Write(ref reader) => {
+            let failure = ReadFailure { error, is_transient: true };
+            return Step::ReadForWrite(Box::new((reader.clone(), Err(failure))));
+        }
+    };
+    postpone(*get.info(), PostponedRequest::Read(client, operation), error)
+}
+
 /// Restarts a read under a new id, at a later epoch or collection round (rules 17 and 13).
 fn restart_get(get: &mut Get, origin: &GetOrigin, ring: &Ring, cx: &mut StepContext<'_>) -> Step {
     let id = cx.ids.next();
@@ -150,15 +213,17 @@ pub(super) fn finish_get(
 ) -> Step {
     let result = match progress {
         GetProgress::Waiting | GetProgress::Restart => return Step::Waiting,
-        GetProgress::Postponed(error) => {
-            return postpone(*get.info(), PostponedRequest::from_get(get, origin), error);
-        }
+        GetProgress::Postponed(error) => return postpone_get(get, origin, error),
         GetProgress::Finished(result) => result,
     };
     let (request, reply) = match (origin, result) {
+        (GetOrigin::Write(reader), result) => {
+            let result = result.map_err(|error| ReadFailure { error, is_transient: false });
+            return Step::ReadForWrite(Box::new((reader.clone(), result)));
+        }
         (GetOrigin::Delete(delete), Ok(mut response)) => {
             get.add_context(&mut response, cx);
-            return Step::ReadForDelete(delete.clone(), response);
+            return Step::ReadForDelete(Box::new((*get.info(), delete.clone())), response);
         }
         (GetOrigin::Delete(delete), Err(error)) => (delete.client, Err(error)),
         (GetOrigin::Client { client, .. }, Err(error)) => (*client, Err(error)),

@@ -6,8 +6,6 @@
 
 use std::time::Duration;
 
-use super::DeleteRequest;
-use super::GetOrigin;
 use super::PutOrigin;
 use super::RequestInfo;
 use crate::protocol::effect::Effect;
@@ -20,7 +18,7 @@ use crate::time::Instant;
 
 /// Minimum delay before a retry.
 const MIN_BACKOFF: Duration = Duration::from_millis(10);
-const MAX_BACKOFF: Duration = Duration::from_millis(200);
+pub(crate) const MAX_BACKOFF: Duration = Duration::from_millis(200);
 
 /// Returns the time of the next retry. The delay is half the time since `started_at`, so it grows with each
 /// retry.
@@ -52,19 +50,6 @@ impl PostponedRequest {
         match request.operation {
             Operation::Put(put) => Self::Put(PutOrigin::Client(request.id), *put),
             operation => Self::Read(request.id, operation),
-        }
-    }
-
-    /// Reconstructs the client request behind a get.
-    pub(super) fn from_get(get: &super::get::Get, origin: &GetOrigin) -> Self {
-        match origin {
-            &GetOrigin::Client { client, with_context } => {
-                let (key, quorum) = get.key_and_quorum();
-                Self::Read(client, Operation::Get { key, quorum, with_context })
-            }
-            GetOrigin::Delete(DeleteRequest { client, key, quorum, .. }) => {
-                Self::Read(*client, Operation::Delete { key: key.clone(), quorum: *quorum })
-            }
         }
     }
 }

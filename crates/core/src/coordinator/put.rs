@@ -8,6 +8,7 @@
 //! Unhealthy primaries get a fallback immediately. Primaries that turn out to be unreachable or slow get one
 //! during the request.
 
+mod commands;
 mod confirmation;
 mod fallbacks;
 pub(super) mod plan;
@@ -28,21 +29,25 @@ use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::message::{AckMode, AckStage, Purpose, ReplicateRefusal, ShardMessage};
 use crate::protocol::request::{NewValue, PutRequest, PutResponse, RequestError};
+use crate::protocol::snapshot::MoreRows;
 use crate::quorum::{QuorumSettings, WriteQuorum};
 use crate::replica::{
-    Durability, MAX_SIBLING_BYTES, MintError, MintedWrite, Replica, Waiter, Write,
+    Durability, MAX_SIBLING_BYTES, MintError, MintedRow, MintedWrite, Replica, Waiter, Write,
 };
 use crate::ring::Ring;
 use crate::ring::transfer::Epoch;
 use crate::ring::view::View;
 use crate::step::{Event, StepContext};
+use crate::time::WallTime;
 use crate::token::Partition;
 use crate::version::Dot;
 
 use super::tally::Verdict;
 use super::{Progress, PutOrigin, RequestInfo};
+use commands::CommandBatch;
+pub use commands::{BatchStart, PendingCommand};
 use fallbacks::{Fallback, Suitability};
-use plan::{WritePlan, plan_write};
+use plan::{Replicas, WritePlan, plan_write};
 use regions::plan_regions;
 use resend::PendingSends;
 use write_sets::{AckedCopy, WriteSets};
@@ -73,6 +78,8 @@ pub struct Put {
     row: Option<Bytes>,
     /// The bucket's N.
     n: u8,
+    /// Set if the put replicates commands. `key` and `state` are then their first row.
+    commands: Option<Box<CommandBatch>>,
 }
 
 impl Put {
@@ -90,52 +97,81 @@ impl Put {
         cx.view.lifecycles.check(&request.key)?;
         let plan = plan_write(&request, ring, cx)?;
         let (region_confirms, distant) = plan_regions(&plan, &request.quorum, ring, cx)?;
+        let is_typed = matches!(request.value, NewValue::Typed(_));
         let (minted, durability) = match &request.value {
             NewValue::Typed(change) if change.is_confirmation() => {
                 confirmation::store(&info, &request, change, &plan, cx)?
             }
             _ => (mint(&info, &request, &plan, cx)?, Durability::Pending),
         };
-        if !cx.view.buckets.contains_key(request.key.bucket()) {
-            cx.out.push(Effect::BucketCreated(
-                request.key.bucket().clone(),
-                request.key.generation(),
-            ));
+        let mut put = Self::new(info, origin, request.key, request.quorum, minted, &plan, cx);
+        put.row = is_typed.then(|| put.state.as_bytes().clone());
+        let progress = put.replicate(region_confirms, &distant, durability, ring, cx);
+        Ok((put, progress))
+    }
+
+    #[inline]
+    fn new(
+        info: RequestInfo,
+        origin: PutOrigin,
+        key: ObjectKey,
+        requested_quorum: QuorumSettings,
+        minted: MintedWrite,
+        plan: &WritePlan<'_>,
+        cx: &mut StepContext<'_>,
+    ) -> Box<Self> {
+        if !cx.view.buckets.contains_key(key.bucket()) {
+            cx.out.push(Effect::BucketCreated(key.bucket().clone(), key.generation()));
         }
-        let mut put = Box::new(Self {
+        Box::new(Self {
             info,
             origin,
             partition: plan.partition,
             quorum: plan.serving.quorum,
             sets: WriteSets::new(cx.view.me, &plan.serving, plan.other.as_ref(), plan.minter),
-            requested_quorum: request.quorum,
+            requested_quorum,
             epoch: plan.epoch,
             required_epoch: None,
             unsent: PendingSends::default(),
-            context: cx.sealer.seal(&request.key, minted.context),
+            context: cx.sealer.seal(&key, minted.context),
             versions: minted.versions,
-            row: matches!(request.value, NewValue::Typed(_))
-                .then(|| minted.encoded.as_bytes().clone()),
+            row: None,
             n: plan.properties.fixed.n,
-            key: request.key,
+            key,
             state: minted.encoded,
             dot: minted.dot,
             round: cx.replica.rounds.get(plan.partition),
-        });
+            commands: None,
+        })
+    }
+
+    /// Sends the minted rows to the other replicas. `durability` is that of the local copy.
+    #[inline]
+    fn replicate(
+        &mut self,
+        region_confirms: u8,
+        distant: &[Replicas<'_>],
+        durability: Durability,
+        ring: &Ring,
+        cx: &mut StepContext<'_>,
+    ) -> Progress {
         if region_confirms > 1 {
-            put.sets.add_regions(&distant, region_confirms);
+            self.sets.add_regions(distant, region_confirms);
         }
         if durability == Durability::OnDisk {
-            put.sets.mark_durable(AckedCopy { holder: cx.view.me, hint_owner: None });
+            self.sets.mark_durable(AckedCopy { holder: cx.view.me, hint_owner: None });
         }
-        put.send_to_all(cx);
+        self.send_to_all(cx);
         if ring.has_several_regions() {
-            put.deliver_to_other_regions(ring, cx);
+            self.deliver_to_other_regions(ring, cx);
         }
-        cx.set_timer(info.deadline.at(), Timer::Deadline(info.id));
-        put.set_hedge_timer(cx);
-        let progress = put.check_quorum(cx);
-        Ok((put, progress))
+        cx.set_timer(self.info.deadline.at(), Timer::Deadline(self.info.id));
+        self.set_hedge_timer(cx);
+        self.check_quorum(cx)
+    }
+
+    fn more_rows(&self) -> MoreRows {
+        self.commands.as_ref().map_or(MoreRows::NONE, |commands| commands.more_rows.clone())
     }
 
     fn send_to_all(&mut self, cx: &mut StepContext<'_>) {
@@ -207,6 +243,7 @@ impl Put {
             purpose,
             key: self.key.clone(),
             state: self.state.clone(),
+            more_rows: self.more_rows(),
             acks: self.ack_mode(),
         };
         cx.send(to, message);
@@ -293,25 +330,34 @@ impl Put {
     /// earlier collection round (safety rule 13).
     fn catch_up(&mut self, peer_round: CollectRound, cx: &mut StepContext<'_>) -> CatchUp {
         cx.replica.advance_round(self.partition, peer_round, cx.out);
-        let Ok((state, round)) = cx.stored_state(&self.key) else { return CatchUp::Unknown };
-        let Ok(decoded) = state.as_ref().map(EncodedState::decode).transpose() else {
-            return CatchUp::Unknown;
-        };
+        let round = cx.replica.rounds.get(self.partition);
         // The minting primary retains a write's dot until the write is collected or the partition moves.
         let has_moved = self.sets.is_moving() || cx.view.epoch(self.partition) != self.epoch;
         let has_stayed = !has_moved && self.sets.is_serving_primary(cx.view.me);
-        let has_write = decoded.is_some_and(|decoded: ObjectState| {
-            self.dot.map_or(has_stayed, |dot| decoded.vector().covers(dot))
-        });
-        match state {
-            _ if round < peer_round => CatchUp::Unknown,
-            Some(state) if has_write => {
-                (self.state, self.round) = (state, round);
-                CatchUp::Resend
-            }
-            _ if has_stayed => CatchUp::Collected,
-            _ => CatchUp::Unknown,
+        if round < peer_round {
+            return CatchUp::Unknown;
         }
+        let mut rows = Vec::new();
+        for (key, dot) in self.row_dots() {
+            let Ok((state, _)) = cx.stored_state(key) else { return CatchUp::Unknown };
+            let Ok(decoded) = state.as_ref().map(EncodedState::decode).transpose() else {
+                return CatchUp::Unknown;
+            };
+            let has_write = decoded.is_some_and(|decoded: ObjectState| {
+                dot.map_or(has_stayed, |dot| decoded.vector().covers(dot))
+            });
+            match state {
+                Some(state) if has_write => rows.push(MintedRow { key: key.clone(), state, dot }),
+                _ if has_stayed => {}
+                _ => return CatchUp::Unknown,
+            }
+        }
+        if rows.is_empty() {
+            return CatchUp::Collected;
+        }
+        self.set_rows(rows);
+        self.round = round;
+        CatchUp::Resend
     }
 
     fn on_unreachable(&mut self, peer: NodeId, cx: &mut StepContext<'_>) {
@@ -369,7 +415,7 @@ impl Put {
                     replicas.regions = self.sets.confirmed_regions();
                 }
                 let (versions, row) = (self.versions, self.row.clone());
-                self.finish(Ok(PutResponse { context, replicas, versions, row }), cx)
+                self.finish(Ok(PutResponse { context, replicas, versions, row, receipt: None }), cx)
             }
         }
     }
@@ -382,7 +428,10 @@ impl Put {
         if self.sets.region_confirms() > 1 {
             self.report_missed_regions(cx);
         }
-        self.origin.finish(&self.info, &self.key, result, cx);
+        match &self.commands {
+            None => self.origin.finish(&self.info, &self.key, result, cx),
+            Some(commands) => commands.finish(&result, cx),
+        }
         Progress::Finished
     }
 }
@@ -417,7 +466,7 @@ fn mint(
         context,
         value: request.value.clone(),
         is_read_stale: is_read_stale(request, plan.partition, cx),
-        undisputed_time: cx.view.dissenting_clock.map(|clock| cx.now.undisputed_time(Some(clock))),
+        undisputed_time: undisputed_time(cx),
         precedence: request.precedence.at(cx.now.wall),
         rule: properties.fixed.conflicts,
         max_siblings: properties.mutable.max_siblings,
@@ -433,6 +482,10 @@ fn mint(
         }
     };
     minted.map_err(|error| to_request_error(error, round))
+}
+
+fn undisputed_time(cx: &StepContext<'_>) -> Option<WallTime> {
+    cx.view.dissenting_clock.map(|clock| cx.now.undisputed_time(Some(clock)))
 }
 
 fn is_read_stale(request: &PutRequest, partition: Partition, cx: &StepContext<'_>) -> bool {

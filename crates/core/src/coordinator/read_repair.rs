@@ -88,7 +88,7 @@ impl ReadRepair {
     /// Records a late response, whose state may be new to the other replicas.
     fn record_response(&mut self, from: NodeId, round: CollectRound, response: ReadResponse) {
         let digest = match response {
-            ReadResponse::Unknown | ReadResponse::Behind(_) => return,
+            ReadResponse::Unknown | ReadResponse::Behind(_) | ReadResponse::Snapshot(_) => return,
             ReadResponse::Digest(digest) => digest,
             ReadResponse::State(None) => None,
             ReadResponse::State(Some(state)) => {

@@ -4,12 +4,12 @@
 
 use crate::identity::NodeId;
 use crate::object::Generation;
-use crate::object::ObjectKey;
 use crate::protocol::message::ShardMessage;
 use crate::protocol::request::{
     ClientRequestId, ListRequest, NewValue, Precedence, PutRequest, RequestError,
 };
-use crate::quorum::{QuorumMode, QuorumSettings};
+use crate::quorum::QuorumMode;
+use crate::replica::Unreadable;
 use crate::ring::Ring;
 use crate::types;
 
@@ -21,7 +21,7 @@ use super::RequestInfo;
 use super::Step;
 use super::fetch::Fetch;
 use super::forward::Forward;
-use super::get::Get;
+use super::get::{Get, GetRequest};
 use super::list::List;
 use super::machine::{finish_get, finish_list};
 use super::put::Put;
@@ -30,13 +30,17 @@ use crate::step::StepContext;
 pub fn start_get(
     info: RequestInfo,
     origin: GetOrigin,
-    key: ObjectKey,
-    quorum: &QuorumSettings,
+    request: GetRequest,
     ring: &Ring,
     cx: &mut StepContext<'_>,
 ) -> Result<(Machine, Step), RequestError> {
-    cx.replica.check_not_lost(&key).map_err(|lost| RequestError::Damaged(lost.0))?;
-    let (mut get, progress) = Get::start(info, key, quorum, ring, cx)?;
+    let damaged = |lost: Unreadable| RequestError::Damaged(lost.0);
+    cx.replica.check_not_lost(&request.key).map_err(damaged)?;
+    for member in request.members.iter().flat_map(|members| members.keys()) {
+        let member = member.in_generation(request.key.generation());
+        cx.replica.check_not_lost(&member).map_err(damaged)?;
+    }
+    let (mut get, progress) = Get::start(info, request, ring, cx)?;
     let step = finish_get(&mut get, progress, &origin, cx);
     Ok((Machine::Get(get, origin), step))
 }
@@ -44,22 +48,18 @@ pub fn start_get(
 /// Starts a delete without a context, which first reads the versions to delete.
 pub fn start_delete(
     info: RequestInfo,
-    client: ClientRequestId,
-    key: ObjectKey,
-    quorum: QuorumSettings,
+    delete: DeleteRequest,
     ring: &Ring,
     cx: &mut StepContext<'_>,
 ) -> Result<(Machine, Step), RequestError> {
+    let DeleteRequest { client, key, quorum, .. } = delete.clone();
     if cx.replica.is_lost(&key) {
         // Skip the read: a lost value is unreadable, and any tombstone replaces it.
         let (value, precedence) = (NewValue::Tombstone, Precedence::Newest);
         let request = PutRequest { key, context: None, value, quorum, precedence };
         return start_put(info, PutOrigin::Client(client), request, ring, cx);
     }
-    let (mut get, progress) = Get::start(info, key.clone(), &quorum, ring, cx)?;
-    let origin = GetOrigin::Delete(DeleteRequest { client, key, quorum, deadline: info.deadline });
-    let step = finish_get(&mut get, progress, &origin, cx);
-    Ok((Machine::Get(get, origin), step))
+    start_get(info, GetOrigin::Delete(delete), GetRequest { key, members: None, quorum }, ring, cx)
 }
 
 pub fn start_list(
@@ -107,7 +107,7 @@ pub fn start_put(
     Ok((Machine::Put(put), progress.into()))
 }
 
-fn should_forward(request: &PutRequest, ring: &Ring, cx: &StepContext<'_>) -> bool {
+pub(crate) fn should_forward(request: &PutRequest, ring: &Ring, cx: &StepContext<'_>) -> bool {
     let (me, partition) = (cx.view.me, ring.partition_of(request.key.token()));
     let properties = cx.view.bucket(request.key.bucket());
     let read_ring = cx.view.placement(ring, partition, None).read_ring;
@@ -125,7 +125,10 @@ fn should_forward(request: &PutRequest, ring: &Ring, cx: &StepContext<'_>) -> bo
 }
 
 /// Refuses a change that is based on a read from a dropped bucket (rule 27).
-fn check_generation(change: &types::Change, current: Generation) -> Result<(), RequestError> {
+pub(crate) fn check_generation(
+    change: &types::Change,
+    current: Generation,
+) -> Result<(), RequestError> {
     match change.seen.as_ref().and_then(|seen| seen.generation) {
         Some(generation) if generation != current => Err(RequestError::BucketDropped),
         // A counter tally carries its writer's running total, which may predate the drop.

@@ -96,7 +96,7 @@ impl Gets {
             let quorum = QuorumSettings { r, ..QuorumSettings::default() };
             operations.push((
                 OperationTag::Get(key.clone()),
-                Operation::Get { key, quorum, with_context: true },
+                Operation::Get { key, quorum, with_context: true, members: None },
             ));
             self.in_flight += 1;
         }

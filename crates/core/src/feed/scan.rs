@@ -112,7 +112,7 @@ impl Scan {
         let entries = page.entries.iter().filter(|entry| is_watched(&entry.key));
         self.watched_positions.extend(entries.map(|entry| entry.position.clone()));
         let claim = |(micros, ListEntry { key, outline, .. }): (_, ListEntry)| {
-            let has_members = outline.has_collection_head();
+            let has_members = outline.may_have_members();
             let fingerprint =
                 if has_members { Fingerprint::MEMBER } else { Fingerprint::from_state(&outline) };
             let is_skipped = outline.newest_stamp().wall() < self.position.written_since

@@ -127,6 +127,7 @@ impl Cluster {
                         replicas: ReplicaCounts::default(),
                         round: crate::protocol::collect::CollectRound(0),
                         generation: None,
+                        members: None,
                     }))),
                 };
                 reader.on_response(now, tag, response);

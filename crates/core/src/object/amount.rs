@@ -11,7 +11,7 @@ const SCALE: i128 = 10_i128.pow(FRACTION_DIGITS);
 /// A number whose integer part fits in 64 bits. Concurrent increments may push a sum beyond that, by a factor
 /// of up to 18.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Amount(pub(super) i128);
+pub struct Amount(pub(crate) i128);
 
 impl Amount {
     /// Parses a number such as `-12`, `0.25` or `5e3`, truncating extra fractional digits. Returns `None` if

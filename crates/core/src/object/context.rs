@@ -6,6 +6,8 @@
 
 mod seal;
 
+use std::sync::Arc;
+
 pub use seal::{ContextKey, SealedContext, Sealer};
 
 use crate::object::{Cell, ConflictRule, ObjectState};
@@ -31,6 +33,17 @@ pub struct Context {
     /// Whether the object had typed entries. This lets a replica mark the members as deleted even if it lacks
     /// those entries (safety rule 24, types).
     pub is_typed: bool,
+    /// For a small collection in a bucket with siblings, the members that were read, sorted.
+    pub members: Option<Arc<[MemberFingerprint]>>,
+}
+
+/// Identifies a member together with its value, so that a delete can spare one that has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MemberFingerprint(pub [u8; Self::LEN]);
+
+impl MemberFingerprint {
+    /// Keeps the largest context at about 2 KiB of text. A proxy may allow only 4 KiB of headers.
+    pub const LEN: usize = 6;
 }
 
 impl Context {
@@ -43,7 +56,7 @@ impl Context {
         let is_typed = !state.entries().is_empty();
         let stamp = is_typed.then(|| floor_of_deleted_collection(state)).flatten();
         let stamp = stamp.unwrap_or_else(|| state.newest_stamp());
-        Self { vector: state.vector().clone(), dots: Vec::new(), stamp, is_typed }
+        Self { vector: state.vector().clone(), dots: Vec::new(), stamp, is_typed, members: None }
     }
 
     /// Whether a write with this context replaces the sibling with this dot.
@@ -65,6 +78,7 @@ impl Context {
         {
             return Self::from_state(state);
         }
+        self.members = None;
         // With siblings, the stamp of a typed context deletes members, and the writer has not seen those that survived.
         if !self.is_typed || state.rule() == ConflictRule::LastWriteWins {
             self.stamp = self.stamp.max(state.stamp_of(dot));
@@ -86,6 +100,7 @@ fn floor_of_deleted_collection(state: &ObjectState) -> Option<Stamp> {
     let floor =
         state.entries().iter().try_fold(Stamp::default(), |floor, entry| match &entry.cell {
             Cell::Cleared { up_to, steps } if steps.is_empty() => Some(floor.max(*up_to)),
+            Cell::Deleted(_) => Some(floor.max(entry.stamp)),
             _ => None,
         });
     floor.filter(|_| state.rule() == ConflictRule::Siblings)

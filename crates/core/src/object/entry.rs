@@ -2,7 +2,7 @@
 //! [`crate::types`] defines how entries combine into a value.
 //!
 //! ```text
-//! entry = actor: 8 bytes, counter, stamp: 8 bytes, since: 8 bytes, slot, cell
+//! entry = actor: 8 bytes, counter, stamp: 8 bytes, since: 8 bytes, [2, tie: 4 bytes], slot, cell
 //! slot  = 0 | 1, name
 //! cell  = its number (1 byte), then its fields
 //! ```
@@ -15,6 +15,11 @@ use crate::identity::ActorId;
 use crate::time::{Stamp, WallTime};
 use crate::version::Dot;
 
+/// Precedes an entry's tie number. A slot begins with 0 or 1.
+const TIE_TAG: u8 = 2;
+/// The number of the first [`Cell::Deleted`]; there is one for each container.
+const DELETED_TAG: u8 = 14;
+
 /// A position within a row: `None` for the row's own value, or the name of a member of a nested set or map.
 pub type Slot = Option<Bytes>;
 
@@ -25,6 +30,9 @@ pub struct Entry {
     /// In a member's row, the head's stamp from the update that created this entry. In a collection's head,
     /// its rank, or the type to which an expiry applies. In a counter, its origin (safety rule 24).
     pub since: Stamp,
+    /// Orders registers with equal stamps. It is the same in all rows of a command, unlike the actor of their dots, so
+    /// one command wins them all. In a head, it records that the writer saw an expiry. Needs the third data format, unless it is 0.
+    pub tie: u32,
     pub slot: Slot,
     pub cell: Cell,
 }
@@ -42,6 +50,9 @@ pub enum Cell {
     Member,
     /// The object is a set or a map, whose members have rows of their own.
     Head(Container),
+    /// A collection of this type was deleted member by member. Any member that the delete had not read is still
+    /// there, unless the row has another value. Needs the third data format.
+    Deleted(Container),
     /// When the object expires. If there are several expiry entries, the newest wins.
     Expiry(Option<WallTime>),
     /// A delete marker.
@@ -77,7 +88,12 @@ pub enum Writer {
 impl Cell {
     /// Whether the cell is part of a value, rather than an expiry or a delete marker.
     pub const fn is_value(&self) -> bool {
-        !matches!(self, Self::Expiry(_) | Self::Cleared { .. })
+        !matches!(self, Self::Expiry(_) | Self::Cleared { .. } | Self::Deleted(_))
+    }
+
+    /// Whether a delete has left this cell, with or without a floor.
+    pub const fn is_delete(&self) -> bool {
+        matches!(self, Self::Cleared { .. } | Self::Deleted(_))
     }
 
     pub const fn is_marker(&self) -> bool {
@@ -126,6 +142,7 @@ impl Cell {
             Self::Head(Container::Set) => out.put_u8(8),
             Self::Head(Container::Map) => out.put_u8(9),
             Self::Head(Container::Sorted) => out.put_u8(13),
+            Self::Deleted(container) => out.put_u8(DELETED_TAG + *container as u8),
             Self::Expiry(None) => out.put_u8(10),
             Self::Expiry(Some(at)) => {
                 out.put_u8(11);
@@ -167,7 +184,10 @@ impl Cell {
                 Self::Cleared { up_to, steps: steps.collect::<Result<_, DecodeError>>()? }
             }
             13 => Self::Head(Container::Sorted),
-            _ => return Err(DecodeError::NotCanonical("an unknown kind of entry")),
+            tag => match Container::ALL.get(usize::from(tag - DELETED_TAG)) {
+                Some(container) => Self::Deleted(*container),
+                None => return Err(DecodeError::NotCanonical("an unknown kind of entry")),
+            },
         })
     }
 }
@@ -196,6 +216,10 @@ impl Entry {
         put_number(out, self.dot.counter);
         out.put_u64(self.stamp.to_bits());
         out.put_u64(self.since.to_bits());
+        if self.tie != 0 {
+            out.put_u8(TIE_TAG);
+            out.put_u32(self.tie);
+        }
         put_slot(out, self.slot.as_ref());
         self.cell.encode(out);
     }
@@ -204,7 +228,12 @@ impl Entry {
         let dot = Dot { actor: ActorId::new(reader.fixed_u64()?), counter: reader.number()? };
         let (stamp, since) =
             (Stamp::from_bits(reader.fixed_u64()?), Stamp::from_bits(reader.fixed_u64()?));
-        Ok(Self { dot, stamp, since, slot: read_slot(reader)?, cell: Cell::decode(reader)? })
+        let has_tie = reader.skip_tag(TIE_TAG);
+        let tie = if has_tie { reader.fixed_u32()? } else { 0 };
+        if has_tie && tie == 0 {
+            return Err(DecodeError::NotCanonical("a tie number of 0"));
+        }
+        Ok(Self { dot, stamp, since, tie, slot: read_slot(reader)?, cell: Cell::decode(reader)? })
     }
 }
 

@@ -106,6 +106,18 @@ impl<B: Buf> Reader<B> {
         self.byte()?.try_into().map_err(|_| DecodeError::NotCanonical("a flag is neither 0 nor 1"))
     }
 
+    /// Skips the next byte if it is `tag`, and returns whether it was.
+    #[inline]
+    pub(crate) fn skip_tag(&mut self, tag: u8) -> bool {
+        let is_next = self.0.chunk().first() == Some(&tag);
+        self.0.advance(is_next.into());
+        is_next
+    }
+
+    pub(crate) fn fixed_u32(&mut self) -> Result<u32, DecodeError> {
+        self.0.try_get_u32().map_err(|_| DecodeError::Truncated)
+    }
+
     #[inline]
     pub(crate) fn fixed_u64(&mut self) -> Result<u64, DecodeError> {
         self.0.try_get_u64().map_err(|_| DecodeError::Truncated)

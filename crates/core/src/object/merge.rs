@@ -61,6 +61,18 @@ impl ObjectState {
         self.entries.extract_if(.., |entry| predicate(entry)).collect()
     }
 
+    /// Removes and returns the entries that `seen` covers. A merge won't add those that are missing here either.
+    pub(crate) fn take_covered(&mut self, seen: &VersionVector) -> Vec<Entry> {
+        self.vector.join(seen);
+        self.take_entries(|entry| seen.covers(entry.dot))
+    }
+
+    /// The entries of the write that `first` began. They may still be changed, since no replica has them yet.
+    pub(crate) fn fresh_entries(&mut self, first: Dot) -> impl Iterator<Item = &mut Entry> {
+        let is_fresh = move |dot: Dot| dot.actor == first.actor && dot.counter >= first.counter;
+        self.entries.iter_mut().filter(move |entry| is_fresh(entry.dot))
+    }
+
     /// Keeps only the siblings with these dots. The vector still covers the others, so a merge won't restore
     /// them.
     pub(crate) fn retain_siblings(&mut self, dots: &[Dot]) {

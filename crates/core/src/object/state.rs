@@ -160,6 +160,25 @@ impl ObjectState {
         self.entries.iter().any(|entry| matches!(entry.cell, Cell::Head(_)))
     }
 
+    /// Like [`Self::has_collection_head`], but also after an exact delete, which may have spared members.
+    pub fn may_have_members(&self) -> bool {
+        self.entries.iter().any(|entry| matches!(entry.cell, Cell::Head(_) | Cell::Deleted(_)))
+    }
+
+    /// Whether releases before 0.4.0 can't decode this state.
+    pub fn needs_third_format(&self) -> bool {
+        let is_new = |entry: &Entry| entry.tie != 0 || matches!(entry.cell, Cell::Deleted(_));
+        self.newest_renewal().is_some() || self.entries.iter().any(is_new)
+    }
+
+    /// A copy with only the vector, the counts and the markers, which is all that a removal needs.
+    pub(crate) fn versions_and_counts(&self) -> Self {
+        let is_needed =
+            |entry: &&Entry| matches!(entry.cell, Cell::Count(_) | Cell::Cleared { .. });
+        let entries = self.effective_entries().filter(is_needed).cloned().collect();
+        Self { rule: self.rule, siblings: Vec::new(), vector: self.vector.clone(), entries }
+    }
+
     /// A state with this state's vector, the given siblings, and no entries.
     pub(crate) fn with_siblings(&self, mut siblings: Vec<Sibling>) -> Self {
         siblings.sort_by_key(|sibling| sibling.dot);

@@ -62,7 +62,8 @@ impl Fingerprint {
                 xxh3_64_with_seed(&dot.counter.to_be_bytes(), hash ^ dot.actor.get())
             });
         let version = dots ^ state.newest_renewal().unwrap_or_default().to_bits();
-        let is_typed = state.entries().iter().any(|entry| entry.cell.is_value());
+        let is_typed =
+            state.entries().iter().any(|entry| entry.cell.is_value()) || state.may_have_members();
         Self(Self::with_version(state, version).0 | u64::from(is_typed))
     }
 

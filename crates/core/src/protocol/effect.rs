@@ -131,7 +131,9 @@ impl Input {
                 _ => 0,
             },
             Self::Peer { message, .. } => match message {
-                ShardMessage::Replicate { state, .. } => state.as_bytes().len(),
+                ShardMessage::Replicate { state, more_rows, .. } => {
+                    state.as_bytes().len() + more_rows.bytes()
+                }
                 ShardMessage::ForwardPut { body, .. } => body.value.bytes(),
                 ShardMessage::ForwardStrong { body, .. } => strong(body),
                 ShardMessage::Paxos { body, .. }
@@ -306,6 +308,19 @@ impl Effects {
 
     pub fn as_slice(&self) -> &[Effect] {
         &self.0
+    }
+
+    /// Joins the writes from index `start` on into one batch with their last ticket, so that a crash keeps all or none.
+    pub(crate) fn join_writes(&mut self, start: usize) {
+        let writes = self.0.extract_if(start.., |effect| matches!(effect, Effect::Write { .. }));
+        let joined = writes.reduce(|first, next| match (first, next) {
+            (Effect::Write { mut batch, .. }, Effect::Write { batch: next, ticket }) => {
+                batch.append(next);
+                Effect::Write { batch, ticket }
+            }
+            _ => unreachable!("only writes are joined"),
+        });
+        self.0.extend(joined);
     }
 }
 

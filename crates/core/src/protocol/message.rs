@@ -3,6 +3,7 @@
 //! Every request between nodes carries the sender's ring version (safety rule 16). A forwarded put also
 //! carries its deadline. States are sent in full (safety rule 3), already encoded.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::collections::{KeyHasher, TableKey, hash_number};
@@ -18,6 +19,7 @@ use crate::protocol::probe::{ProbeResponse, ProcessTime};
 use crate::protocol::request::{
     ListPage, ListRequest, PutRequest, PutResponse, RequestError, StrongOutcome, StrongRequest,
 };
+use crate::protocol::snapshot::{MemberQuery, MoreRows, Snapshot};
 use crate::ring::RingVersion;
 use crate::ring::transfer::Epoch;
 use crate::strong;
@@ -113,7 +115,9 @@ pub enum ReadKind {
 pub enum ReadResponse {
     /// The full state; `None` if the replica has never seen the object.
     State(Option<EncodedState>),
-    /// The state's digest; `None` if the replica has never seen the object.
+    /// Like [`Self::State`], for a read of members.
+    Snapshot(Arc<Snapshot>),
+    /// The digest of the state or snapshot; `None` if the replica has never seen the object.
     Digest(Option<ObjectDigest>),
     /// The object is damaged or the replica's store was lost. Never counts towards R.
     Unknown,
@@ -277,6 +281,8 @@ pub enum ShardMessage {
         key: ObjectKey,
         /// The object's whole state at the coordinator.
         state: EncodedState,
+        /// Other rows of the same object, which are stored in the same batch.
+        more_rows: MoreRows,
         acks: AckMode,
     },
     /// An acknowledgement, or a refusal.
@@ -302,6 +308,7 @@ pub enum ShardMessage {
         /// A collection round reported by another replica. The receiver advances to it before reading.
         round: CollectRound,
         key: ObjectKey,
+        members: Option<Arc<MemberQuery>>,
         kind: ReadKind,
     },
     /// The response to [`Self::Read`].
@@ -340,7 +347,7 @@ pub enum ShardMessage {
     ListResponse {
         request: RequestId,
         /// `None` if the replica can't serve the listing.
-        page: Option<ListPage>,
+        page: Option<Box<ListPage>>,
     },
     /// List a shard's keys in key order. Answered by [`Self::KeysResponse`]; older releases ignore it.
     Keys { request: RequestId, body: Box<KeysRequest> },

@@ -5,6 +5,7 @@
 //! refused (no replica has it) and indeterminate (it may appear later).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -19,13 +20,14 @@ use crate::protocol::changes::{ChangesPage, ChangesRequest};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::keys::{KeysPage, KeysRequest};
 use crate::protocol::members::{IndexQuery, IndexResponse};
+use crate::protocol::snapshot::MemberQuery;
 use crate::quorum::{ImpossibleQuorum, QuorumSettings};
 use crate::ring::RegionId;
 use crate::strong::{Refusal, Work};
 use crate::time::{Deadline, Stamp, WallTime};
 use crate::token::PartitionCount;
 use crate::token::{Partition, Token};
-use crate::types::{Change, Seen, TypeError};
+use crate::types::{Change, Command, Receipt, Seen, TypeError};
 
 /// Identifies a request from this node's own APIs, so that the reply reaches the right connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -50,6 +52,8 @@ pub enum Operation {
         quorum: QuorumSettings,
         /// Whether to include a context in the reply. Only needed if the client will write back.
         with_context: bool,
+        /// The members to read at the same instant, if the object is a collection.
+        members: Option<Arc<MemberQuery>>,
     },
     /// Store a value, or a tombstone.
     Put(Box<PutRequest>),
@@ -58,6 +62,8 @@ pub enum Operation {
         key: ObjectKey,
         /// The quorums of both the read and the write.
         quorum: QuorumSettings,
+        /// Set for a flush or a deletion by prefix, which deletes even a small collection with one row: a floor.
+        is_bulk: bool,
     },
     /// List a bucket's keys in one partition, in token order.
     List(Box<ListRequest>),
@@ -73,9 +79,11 @@ impl Operation {
     /// Whether metrics and the audit log count this as a delete. A tombstone with a context counts as a put.
     pub const fn is_delete(&self) -> bool {
         match self {
-            Self::Put(put) => {
-                matches!(&put.value, NewValue::Typed(change) if change.is_delete_seen())
-            }
+            Self::Put(put) => match &put.value {
+                NewValue::Typed(change) => change.is_delete_seen(),
+                NewValue::Command(command) => command.is_delete,
+                _ => false,
+            },
             _ => matches!(self, Self::Delete { .. }),
         }
     }
@@ -213,6 +221,8 @@ pub enum NewValue {
     Replacement,
     /// Changes a row of a typed object. Such a put has no context.
     Typed(Box<Change>),
+    /// Changes several rows of a typed object at once. A context is only verified. Needs the third data format.
+    Command(Box<Command>),
 }
 
 impl NewValue {
@@ -222,14 +232,22 @@ impl NewValue {
             Self::Value(value) => value.bytes.len(),
             Self::Tombstone | Self::Replacement => 0,
             Self::Typed(change) => change.bytes(),
+            Self::Command(command) => command.bytes(),
+        }
+    }
+
+    /// The size that the limit on values applies to. Each member of a collection counts by itself.
+    pub fn largest_value_bytes(&self) -> usize {
+        match self {
+            Self::Command(command) => command.changes().map(Change::bytes).max().unwrap_or(0),
+            _ => self.bytes(),
         }
     }
 
     /// Whether this is a typed change based on a read from before `round`. If the round is unknown (`None`),
     /// every read counts as earlier.
     pub fn was_read_before(&self, round: Option<CollectRound>) -> bool {
-        let Self::Typed(change) = self else { return false };
-        change.seen.as_ref().is_some_and(|seen| round.is_none_or(|round| seen.round < round.0))
+        matches!(self, Self::Typed(change) if change.was_read_before(round.map(|round| round.0)))
     }
 
     /// Whether the write adds data, as opposed to only deleting it.
@@ -238,6 +256,7 @@ impl NewValue {
             Self::Value(_) | Self::Replacement => true,
             Self::Tombstone => false,
             Self::Typed(change) => change.is_renewal() || change.bytes() > 0,
+            Self::Command(command) => command.bytes() > 0,
         }
     }
 }
@@ -351,6 +370,9 @@ pub struct GetResponse {
     pub round: CollectRound,
     /// The bucket's generation at the time of the read; `None` if nothing was read.
     pub generation: Option<Generation>,
+    /// The requested member rows, with their whole states: all that exist, or one for each name. `None` if they don't
+    /// fit into one snapshot, or if too few primaries have responded to know them all.
+    pub members: Option<Vec<ListEntry>>,
 }
 
 impl GetResponse {
@@ -363,12 +385,29 @@ impl GetResponse {
             replicas: ReplicaCounts::default(),
             round: CollectRound::default(),
             generation: None,
+            members: None,
         }
+    }
+
+    /// The member rows that were read, if any.
+    pub fn member_rows(&self) -> Option<impl Iterator<Item = (&ObjectKey, &ObjectState)> + Clone> {
+        Some(self.members.as_ref()?.iter().map(|row| (&row.key, &row.outline)))
+    }
+
+    /// Takes the member rows, each as the basis for a change.
+    pub fn take_seen_members(&mut self) -> Option<Vec<Seen>> {
+        let rows = self.members.take()?.into_iter();
+        let seen = |state| Seen { round: self.round.0, generation: self.generation, state };
+        Some(rows.map(|row| seen(row.outline)).collect())
     }
 
     /// Returns this read as the basis for a typed change to the row.
     pub fn seen(&self) -> Seen {
         Seen { round: self.round.0, generation: self.generation, state: self.state.clone() }
+    }
+
+    pub fn into_seen(self) -> Seen {
+        Seen { round: self.round.0, generation: self.generation, state: self.state }
     }
 }
 
@@ -402,6 +441,8 @@ pub struct PutResponse {
     pub versions: Option<VersionCounts>,
     /// The encoded row on the minting replica. Only set for typed changes.
     pub row: Option<Bytes>,
+    /// Only set for commands, and never sent to clients.
+    pub receipt: Option<Arc<Receipt>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -599,6 +640,11 @@ impl RequestError {
     /// Whether the request was started and then timed out waiting for replicas.
     pub const fn is_timeout(&self) -> bool {
         matches!(self, Self::Indeterminate { .. } | Self::ReadTimeout { .. })
+    }
+
+    /// Whether a read failed because too few replicas responded.
+    pub const fn is_unavailable(&self) -> bool {
+        matches!(self, Self::NotEnoughReplicas { .. } | Self::ReadTimeout { .. })
     }
 
     /// The outcome of a write that failed with this error.

@@ -13,7 +13,9 @@ impl Response {
     #[inline]
     pub fn bytes(&self) -> usize {
         match self {
-            Self::Get(reply) => state_bytes(&reply.state),
+            Self::Get(reply) => {
+                state_bytes(&reply.state) + reply.members.as_deref().map_or(0, rows_bytes)
+            }
             Self::List(page) => page_bytes(page),
             Self::Keys(page) => rows_bytes(&page.entries),
             Self::Strong(response) if let StrongOutcome::State(state) = &response.outcome => {

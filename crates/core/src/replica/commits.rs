@@ -70,6 +70,15 @@ impl CommitQueue {
         self.waiters.insert(earlier.map_or(0, |index| index + 1), (ticket, waiter));
     }
 
+    /// Registers a waiter for all batches so far. Returns `false` instead if they are on disk.
+    pub(crate) fn wait_for_all(&mut self, waiter: Waiter) -> bool {
+        let is_pending = self.is_pending(self.last);
+        if is_pending {
+            self.wait(self.last, waiter);
+        }
+        is_pending
+    }
+
     /// Forgets the waiters of a batch.
     pub(super) fn cancel_waiters(&mut self, ticket: Ticket) {
         self.waiters.retain(|(other, _)| *other != ticket);

@@ -68,6 +68,11 @@ impl DueTimes {
             };
         }
         let head = Head::from_state(state);
+        if head.is_deleted {
+            let retained_until = retention_end(state);
+            let collect = head.expires_at.map_or(retained_until, |at| at.min(retained_until));
+            return Self { expire: None, collect: Some(collect) };
+        }
         let dropped_at = || head.row_expiry(state).map(|at| at.max(retention_end(state)));
         Self { expire: None, collect: cleared_at(&head, state).or_else(dropped_at) }
     }
@@ -76,6 +81,10 @@ impl DueTimes {
 /// The earliest time at which a collection round may delete a head's value. `None` if the value never expires
 /// or is simply dropped with its row.
 pub(super) fn cleared_at(head: &Head, state: &ObjectState) -> Option<WallTime> {
+    if head.is_deleted {
+        // The delete may have missed members.
+        return head.expires_at;
+    }
     if state.entries().is_empty() || !state.has_values() {
         return None;
     }
@@ -92,8 +101,7 @@ pub(super) fn cleared_at(head: &Head, state: &ObjectState) -> Option<WallTime> {
 /// their members.
 pub(super) fn extent_of(key: &ObjectKey, state: &ObjectState) -> Extent {
     let has_members = || {
-        state.has_collection_head()
-            && Head::from_state(state).container(WallTime::default()).is_some()
+        state.may_have_members() && Head::from_state(state).container(WallTime::default()).is_some()
     };
     if key.is_member() || has_members() { Extent::Row } else { Extent::Leaf }
 }

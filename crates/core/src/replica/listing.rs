@@ -19,6 +19,7 @@ use crate::protocol::members::{IndexQuery, IndexResponse};
 use crate::protocol::request::{
     Evidence, ListEntry, ListPage, ListPosition, ListRequest, MemberListing,
 };
+use crate::protocol::snapshot::{EncodedRow, MAX_SNAPSHOT_BYTES, MAX_SNAPSHOT_ROWS};
 use crate::protocol::store::{KeyRange, PAGE_BYTES, ReadStore, RowSummary};
 use crate::token::{Partition, PartitionCount, Token};
 use crate::types::Head;
@@ -32,6 +33,9 @@ const SPARSE_RATIO: u64 = 8;
 
 /// Maximum total size of the objects read per page of a change log.
 const MAX_CHANGES_BYTES: usize = 4 << 20;
+
+/// The rows and bytes that a snapshot scans. The head is among them, and one more row shows whether they are too many.
+pub(super) const SNAPSHOT_PAGE: (usize, usize) = (MAX_SNAPSHOT_ROWS + 2, MAX_SNAPSHOT_BYTES);
 
 impl Replica {
     /// Serves a listing in one partition, starting after the requested position.
@@ -119,6 +123,27 @@ impl Replica {
             |key, _| key.is_member() && key.key() == collection,
             |entry| entry,
         )
+    }
+
+    /// All member rows of a collection, or `None` if they don't fit into a snapshot or one of them is damaged.
+    pub(crate) fn all_members(
+        &self,
+        head: &ObjectKey,
+        store: &dyn ReadStore,
+    ) -> Option<Vec<EncodedRow>> {
+        let range = member_range(head.token());
+        if self.quarantine.contains_any_in(&range) {
+            return None;
+        }
+        let (limit, bytes) = SNAPSHOT_PAGE;
+        let page = self.rows(store).read_page_bounded(&range, limit, bytes).ok()?;
+        if page.resume_after.is_some() {
+            return None;
+        }
+        let mut rows: Vec<EncodedRow> =
+            page.rows.into_iter().map(|row| row.object.ok()).collect::<Option<_>>()?;
+        rows.retain(|(key, _)| key.is_member_of(head));
+        (rows.len() <= MAX_SNAPSHOT_ROWS).then_some(rows)
     }
 
     /// Queries a collection's member index.

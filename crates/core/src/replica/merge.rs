@@ -36,6 +36,17 @@ impl Replica {
         self.merge_with(key, theirs, OnDamage::AwaitReread, waiter, store, out)
     }
 
+    /// Like [`Self::merge`], for one of a command's rows. The caller waits for the batch of all.
+    pub(crate) fn merge_row(
+        &mut self,
+        key: &ObjectKey,
+        theirs: &EncodedState,
+        store: &dyn ReadStore,
+        out: &mut Effects,
+    ) -> Result<(), MergeError> {
+        self.merge_state(key, theirs, OnDamage::Overwrite, store, out).map(drop)
+    }
+
     fn merge_with(
         &mut self,
         key: &ObjectKey,

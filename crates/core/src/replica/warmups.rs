@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::key_index::Order;
-use super::listing::{keys_limit, listed_range, max_entries, read_unindexed, wants_bucket};
+use super::listing::{
+    SNAPSHOT_PAGE, keys_limit, listed_range, max_entries, read_unindexed, wants_bucket,
+};
+use super::lost::member_range;
 use super::rows::Rows;
 use super::{Replica, StoreKey};
 use crate::object::{BucketName, ObjectDigest, ObjectKey, ObjectState};
@@ -89,6 +92,28 @@ pub(crate) fn cached_versions(
 /// Changes whenever the build of an index advances, and with it the reads of a listing.
 pub(crate) const fn index_progress(replica: &Replica) -> u64 {
     replica.key_indexes.pages + replica.member_indexes.pages
+}
+
+/// The reads of these rows of one object, and of all its members if `head` is set. `None` if the replica has them in
+/// memory.
+pub(crate) fn warm_members<'a>(
+    replica: &Replica,
+    rows: impl Iterator<Item = &'a ObjectKey>,
+    head: Option<&ObjectKey>,
+) -> Option<Warmup> {
+    let cold = rows.filter(|key| in_memory(replica, key) != InMemory::State);
+    let keys: Vec<StoreKey> = cold.map(|key| key.store_key().clone()).collect();
+    let range = head.map(|head| member_range(head.token()));
+    if keys.is_empty() && range.is_none() {
+        return None;
+    }
+    Some(Warmup::new(ReadPriority::Client, move |store| {
+        keys.iter()
+            .try_for_each(|key| store.get(Keyspace::Objects, key.as_bytes()).map(drop))
+            .ok()?;
+        let (limit, bytes) = SNAPSHOT_PAGE;
+        store.scan_filtered(range.as_ref()?, limit, bytes, &|_, _| true).ok()
+    }))
 }
 
 /// The reads of [`Replica::list`].

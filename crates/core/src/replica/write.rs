@@ -16,7 +16,7 @@ use crate::protocol::store::ReadStore;
 use crate::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
 use crate::token::Partition;
 use crate::types::{
-    Change, Document, Head, Minter, TypeError, check_overwrite, counter_created_at,
+    Change, CounterExpiry, Document, Head, Minter, TypeError, check_overwrite, counter_created_at,
 };
 use crate::version::Dot;
 
@@ -94,6 +94,13 @@ impl Stamps {
         self.newest
     }
 
+    /// Mints the stamp of a typed write, which leaves room for a tombstone above the stamps that it has seen.
+    pub(super) fn mint_typed(&mut self, wall: WallTime, seen: Stamp) -> Stamp {
+        let stamp = Stamp::mint(wall, [self.newest(wall), seen]).next();
+        self.record(stamp, wall);
+        stamp
+    }
+
     fn record(&mut self, stamp: Stamp, wall: WallTime) {
         if stamp.wall() <= wall.after(MAX_CLOCK_SKEW) {
             self.newest = self.newest(wall).max(stamp);
@@ -145,6 +152,7 @@ impl Write<'_> {
         let content = match self.value {
             NewValue::Value(value) => Content::Value(value),
             NewValue::Tombstone | NewValue::Replacement => Content::Tombstone,
+            NewValue::Command(_) => unreachable!("commands are minted in batches"),
             NewValue::Typed(change) => {
                 let state = merge_seen(state, &change, self.is_read_stale)?;
                 if self
@@ -171,7 +179,12 @@ impl Write<'_> {
         stamps.record(stamp, wall);
         let (dot, entries) = (mint(), state.entries().to_vec());
         let created_at = counter_created_at(&state);
+        let deletes_entries = !entries.is_empty() && content == Content::Tombstone;
+        let expiry = deletes_entries.then(|| CounterExpiry::of(&state)).flatten();
         state.write(self.rule, &self.context, Sibling::new(dot, stamp, content));
+        if let Some(expiry) = expiry {
+            expiry.restore(&mut state, mint);
+        }
         if self.context.is_typed || !entries.is_empty() {
             let minter = Minter { next_dot: mint, stamp, wall };
             Change::mark_overwritten(&mut state, entries, created_at, &self.context, minter);
@@ -228,9 +241,8 @@ fn apply_typed(
     wall: WallTime,
     stamps: &mut Stamps,
 ) -> Result<(ObjectState, Dot, Context), MintError> {
-    let (dot, stamp) =
-        (mint(), Stamp::mint(wall, [stamps.newest(wall), state.newest_stamp()]).next());
-    stamps.record(stamp, wall);
+    let dot = mint();
+    let stamp = stamps.mint_typed(wall, state.newest_stamp());
     state.begin_typed_write(rule, dot);
     change.apply(&mut state, Minter { next_dot: mint, stamp, wall }).map_err(MintError::Type)?;
     // The writer hasn't read the whole object, so it gets an empty context.

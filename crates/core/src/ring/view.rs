@@ -30,7 +30,6 @@ pub enum Suspicion {
 
 /// The cluster as one node sees it at one moment.
 #[derive(Clone, Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub struct View {
     pub me: NodeId,
     /// The newest known ring, or `None` until the node has founded or joined a cluster.

@@ -6,24 +6,26 @@ use std::time::Duration;
 
 use self::preloaded::Preloaded;
 pub(super) use self::preloaded::PreloadedObject;
+use super::deletes::deletes_members;
 use super::shared::Shared;
 use super::witness::RefusalCause;
 use super::{Shard, partition_of};
 use crate::hints::{self, HintKey};
 use crate::identity::NodeId;
 use crate::object::context::SealedContext;
-use crate::object::{ConflictRule, ObjectKey, StoreKey};
+use crate::object::{ConflictRule, Generation, ObjectKey, StoreKey};
 use crate::protocol::collect::CollectRequest;
 use crate::protocol::effect::{Effect, Input};
 use crate::protocol::message::{
     ExchangeRequest, ExchangeResponse, Purpose, ReadKind, ShardMessage,
 };
 use crate::protocol::request::{NewValue, Operation, Precedence, PutRequest, RequestError};
+use crate::protocol::snapshot::MemberQuery;
 use crate::protocol::store::{Keyspace, ReadPriority, Warmup};
 use crate::repair::exchange;
 use crate::replica::{
     InMemory, Need, cached_versions, in_memory, index_progress, warm_changes, warm_keys, warm_list,
-    warm_objects, warm_tokens,
+    warm_members, warm_objects, warm_tokens,
 };
 use crate::step::{Env, Phase};
 use crate::time::Instant;
@@ -42,11 +44,14 @@ impl Shard {
             && let Some(key) = request.operation.key_mut()
         {
             self.shared.view.lifecycles.resolve(key);
+            if key.generation() != Generation::FIRST {
+                resolve_members(&mut request.operation);
+            }
         }
         let needs_store = |(key, need): (&ObjectKey, Need)| {
             self.parking.contains(key.store_key())
                 || match in_memory(&self.shared.replica, key) {
-                    InMemory::State => false,
+                    InMemory::State => deletes_collection(&input, key, &mut self.shared),
                     InMemory::Versions => {
                         need == Need::State || keeps_values(&input, key, &mut self.shared)
                     }
@@ -89,7 +94,21 @@ impl Shard {
             return self.run(input, env);
         }
         let store = Preloaded::new(env.store, PreloadedObject::new());
+        let is_collection_delete = object_of(&input)
+            .is_some_and(|(key, _)| deletes_collection(&input, key, &mut self.shared));
         let (key, warmup) = match object_of(&input) {
+            _ if let Some(rows) = rows_of(&input, is_collection_delete)
+                && self.is_replica_of(rows.first) =>
+            {
+                let key = rows.first.store_key();
+                let keys = std::iter::once(rows.first).chain(rows.others);
+                let all_of = rows.reads_all.then_some(rows.first);
+                let warmup = warm_members(&self.shared.replica, keys, all_of)
+                    .filter(|warmup| !warmup.is_cached(&store));
+                let queued =
+                    || self.parking.contains(key).then(|| warm_object(key.clone(), Need::State));
+                (Some(key.clone()), warmup.or_else(queued))
+            }
             Some((key, need))
                 if self.parking.contains(key.store_key()) || self.is_replica_of(key) =>
             {
@@ -243,33 +262,108 @@ impl Shard {
     }
 }
 
-/// The object that an input names, and how much of it the input usually reads.
+/// Moves the members that an operation names to the generation of their head, so that the right rows are read ahead.
+#[cold]
+fn resolve_members(operation: &mut Operation) {
+    match operation {
+        Operation::Get { key, members, .. } => {
+            *members = members.take().map(|members| members.resolve(key.generation()));
+        }
+        Operation::Put(put) => {
+            if let NewValue::Command(command) = &mut put.value {
+                command.resolve(put.key.generation());
+            }
+        }
+        _ => {}
+    }
+}
+
+/// The single row that an input names, and how much of it the input usually reads.
 #[expect(clippy::inline_always, reason = "it runs for every request and message")]
 #[inline(always)]
 fn object_of(input: &Input) -> Option<(&ObjectKey, Need)> {
     let for_put = |put: &PutRequest| match put.value {
-        NewValue::Typed(_) => Need::State,
-        _ if put.key.bucket().is_strong() => Need::State,
-        _ => Need::Versions,
+        NewValue::Command(ref command) if !command.members.is_empty() => None,
+        NewValue::Typed(_) | NewValue::Command(_) => Some(Need::State),
+        NewValue::Tombstone if deletes_members(put) => None,
+        _ if put.key.bucket().is_strong() => Some(Need::State),
+        _ => Some(Need::Versions),
     };
     Some(match input {
         Input::Client(request) => match &request.operation {
-            Operation::Put(put) => (&put.key, for_put(put)),
+            Operation::Get { members: Some(_), .. } => return None,
+            Operation::Put(put) => (&put.key, for_put(put)?),
             operation => (operation.key()?, Need::State),
         },
         Input::Peer { message, .. } => match message {
+            ShardMessage::Read { members: Some(_), .. } => return None,
+            ShardMessage::Replicate { more_rows, .. } if !more_rows.is_empty() => return None,
             ShardMessage::Read { key, kind: ReadKind::Digest, .. } => (key, Need::Digest),
             ShardMessage::Read { key, .. } | ShardMessage::Paxos { key, .. } => (key, Need::State),
             ShardMessage::Replicate { key, state, .. } => {
                 let supersedes = state.manifest().and_then(|manifest| manifest.supersedes);
                 (key, supersedes.map_or(Need::Versions, Need::VersionsUnless))
             }
-            ShardMessage::ForwardPut { body, .. } => (&body.key, for_put(body)),
+            ShardMessage::ForwardPut { body, .. } => (&body.key, for_put(body)?),
             ShardMessage::ForwardStrong { body, .. } => (&body.key, Need::State),
             _ => return None,
         },
         _ => return None,
     })
+}
+
+/// The rows of one object that an input reads.
+struct ObjectRows<'a> {
+    first: &'a ObjectKey,
+    others: Vec<&'a ObjectKey>,
+    /// Whether it reads all members.
+    reads_all: bool,
+}
+
+/// The rows of an input that names several.
+fn rows_of(input: &Input, is_collection_delete: bool) -> Option<ObjectRows<'_>> {
+    fn of_query<'a>(first: &'a ObjectKey, query: &'a MemberQuery) -> ObjectRows<'a> {
+        let reads_all = *query == MemberQuery::All;
+        ObjectRows { first, others: query.keys().iter().collect(), reads_all }
+    }
+    fn of_put(put: &PutRequest) -> Option<ObjectRows<'_>> {
+        match &put.value {
+            NewValue::Command(command) if !command.members.is_empty() => {
+                let others = command.member_keys().collect();
+                Some(ObjectRows { first: &put.key, others, reads_all: false })
+            }
+            _ => deletes_members(put).then(|| of_query(&put.key, &MemberQuery::All)),
+        }
+    }
+    match input {
+        Input::Client(request) => match &request.operation {
+            Operation::Get { key, members, .. } => Some(of_query(key, members.as_ref()?)),
+            Operation::Put(put) => of_put(put),
+            Operation::Delete { key, .. } if is_collection_delete => {
+                Some(of_query(key, &MemberQuery::All))
+            }
+            _ => None,
+        },
+        Input::Peer { message, .. } => match message {
+            ShardMessage::Read { key, members, .. } => Some(of_query(key, members.as_ref()?)),
+            ShardMessage::ForwardPut { body, .. } => of_put(body),
+            ShardMessage::Replicate { key, more_rows, .. } if !more_rows.is_empty() => {
+                let others = more_rows.as_slice().iter().map(|(key, _)| key).collect();
+                Some(ObjectRows { first: key, others, reads_all: false })
+            }
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+/// Whether the input deletes an object that the cache knows as a collection, and so will read its members.
+#[inline]
+fn deletes_collection(input: &Input, key: &ObjectKey, shared: &mut Shared) -> bool {
+    matches!(input, Input::Client(request)
+        if matches!(request.operation, Operation::Delete { is_bulk: false, .. }))
+        && cached_versions(&mut shared.replica, key)
+            .is_some_and(|(_, head)| head.may_have_members())
 }
 
 /// Whether a write may keep some of the cached object's values, as a new sibling does, and so has to read them.

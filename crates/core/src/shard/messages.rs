@@ -68,11 +68,20 @@ impl Shard {
             ShardMessage::ProbeResponse { response, .. } => {
                 self.on_probe_response(from, response, env);
             }
-            ShardMessage::Replicate { request, epoch, round, purpose, key, state, acks } => {
+            ShardMessage::Replicate {
+                request,
+                epoch,
+                round,
+                purpose,
+                key,
+                state,
+                more_rows,
+                acks,
+            } => {
                 let partition = partition_of(&self.shared.view, &key);
                 let incoming =
                     IncomingWrite { from, request, epoch, round, purpose, acks, partition };
-                let stage = self.serve_write(&incoming, &key, &state, env);
+                let stage = self.serve_write(&incoming, &key, &state, &more_rows, env);
                 if let Some(stage) = stage {
                     let round = self.shared.replica.rounds.get(partition);
                     let hint_owner = stage.ok().and_then(|_| self.hint_owner(purpose, partition));
@@ -90,13 +99,14 @@ impl Shard {
                     env.out.push(Effect::Send { to: from, message });
                 }
             }
-            ShardMessage::Read { request, epoch, round, key, kind } => {
-                let (response, round) = self.serve_read(&key, kind, epoch, round, env);
+            ShardMessage::Read { request, epoch, round, key, members, kind } => {
+                let members = members.as_deref();
+                let (response, round) = self.serve_read(&key, members, kind, epoch, round, env);
                 let message = ShardMessage::ReadResponse { request, round, response };
                 env.out.push(Effect::Send { to: from, message });
             }
             ShardMessage::List { request, epoch, body } => {
-                let page = self.serve_list(epoch, &body, env);
+                let page = self.serve_list(epoch, &body, env).map(Box::new);
                 env.out.push(Effect::Send {
                     to: from,
                     message: ShardMessage::ListResponse { request, page },

@@ -1,23 +1,28 @@
 //! Admits and starts the requests that this shard coordinates, whether a client sent them or a peer forwarded
-//! them.
+//! them. One that hits a transient error is postponed, and retried after a delay or when connections or the view change.
 
 use std::sync::Arc;
 
-use super::Shard;
+use super::deletes::deletes_members;
 use super::strong::{self, Origin, ParsedRequest};
+use super::{Shard, other_members};
+
 use crate::coordinator::fetch::page_result;
 use crate::coordinator::forwarded::{Admission, DEDUP_WINDOW};
+use crate::coordinator::get::GetRequest;
 use crate::coordinator::postponed::{Postponed, PostponedRequest};
+use crate::coordinator::put::PendingCommand;
 use crate::coordinator::start::{start_delete, start_fetch, start_get, start_list, start_put};
-use crate::coordinator::{GetOrigin, Machine, PutOrigin, RequestInfo, Step};
+use crate::coordinator::{DeleteRequest, GetOrigin, Machine, PutOrigin, RequestInfo, Step};
 use crate::identity::NodeId;
 use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::message::{RequestId, ShardMessage};
 use crate::protocol::request::{
-    ClientRequest, ClientRequestId, Operation, PutRequest, RequestError, Response, StrongRequest,
+    ClientRequest, ClientRequestId, NewValue, Operation, PutRequest, RequestError, Response,
+    StrongRequest,
 };
 use crate::ring::{Ring, RingVersion};
-use crate::step::{Env, Phase, StepContext};
+use crate::step::{Env, Event, Phase, StepContext};
 use crate::time::{Deadline, Now};
 
 /// A put that another node has forwarded.
@@ -89,7 +94,7 @@ impl Shard {
                     env,
                 );
             }
-            Operation::Delete { key, quorum } if key.bucket().is_strong() => {
+            Operation::Delete { key, quorum, .. } if key.bucket().is_strong() => {
                 return self.start_strong(
                     info,
                     client,
@@ -97,24 +102,25 @@ impl Shard {
                     env,
                 );
             }
-            Operation::Get { key, quorum, with_context } => {
-                self.start_machine(info.id, env, |ring, cx| {
-                    start_get(
-                        info,
-                        GetOrigin::Client { client, with_context },
-                        key,
-                        &quorum,
-                        ring,
-                        cx,
-                    )
-                })
+            Operation::Get { key, quorum, with_context, members } => {
+                let origin = GetOrigin::Client { client, with_context };
+                let get = GetRequest { key, members, quorum };
+                self.start_machine(info.id, env, |ring, cx| start_get(info, origin, get, ring, cx))
+            }
+            Operation::Put(put) if matches!(put.value, NewValue::Command(_)) => {
+                let origin = PutOrigin::Client(client);
+                return self.start_admitted_put(info, origin, RingVersion::NONE, *put, env);
+            }
+            Operation::Put(put) if deletes_members(&put) => {
+                return self.delete_listed_members(info, client, *put, env);
             }
             Operation::Put(put) => self.start_machine(info.id, env, |ring, cx| {
                 start_put(info, PutOrigin::Client(client), *put, ring, cx)
             }),
-            Operation::Delete { key, quorum } => self.start_machine(info.id, env, |ring, cx| {
-                start_delete(info, client, key, quorum, ring, cx)
-            }),
+            Operation::Delete { key, quorum, is_bulk } => {
+                let delete = DeleteRequest { client, key, quorum, is_bulk };
+                self.start_machine(info.id, env, |ring, cx| start_delete(info, delete, ring, cx))
+            }
             Operation::List(body) => self
                 .start_machine(info.id, env, |ring, cx| start_list(info, client, *body, ring, cx)),
             Operation::Changes(body) => {
@@ -143,7 +149,7 @@ impl Shard {
     }
 
     /// The ring, if this node may coordinate requests in it.
-    fn ring(&self) -> Result<Arc<Ring>, RequestError> {
+    pub(super) fn ring(&self) -> Result<Arc<Ring>, RequestError> {
         self.shared.view.ring_as_coordinator().cloned().ok_or(RequestError::NotMember)
     }
 
@@ -164,7 +170,7 @@ impl Shard {
 
     /// Starts a request's state machine if this node may coordinate requests. On error, nothing has been
     /// sent.
-    fn start_machine(
+    pub(super) fn start_machine(
         &mut self,
         id: RequestId,
         env: &mut Env<'_>,
@@ -213,6 +219,9 @@ impl Shard {
         request: PutRequest,
         env: &mut Env<'_>,
     ) {
+        if matches!(request.value, NewValue::Command(_)) {
+            return self.start_command(PendingCommand { info, origin, sender_ring, request }, env);
+        }
         let may_postpone = self.is_connecting || self.is_behind(sender_ring);
         let saved = may_postpone.then(|| PostponedRequest::Put(origin, request.clone()));
         let result =
@@ -288,5 +297,76 @@ impl Shard {
             env.out.push(Effect::SetTimer { at, timer: Timer::ForgetForwarded });
         }
         admission
+    }
+
+    /// Whether this node is still connecting to any peer that requests may need.
+    fn is_connecting(&self) -> bool {
+        other_members(&self.shared.view)
+            .any(|node| self.shared.peers.is_connecting(&self.shared.view, node))
+    }
+
+    /// Retries all postponed requests immediately, each in its own step. Called when connections or the view
+    /// change.
+    pub(super) fn wake_postponed(&mut self, env: &mut Env<'_>) {
+        self.is_connecting = self.is_connecting();
+        for &id in self.postponed.keys() {
+            env.out.push(Effect::SetTimer { at: env.now.instant, timer: Timer::Retry(id) });
+        }
+    }
+
+    /// Whether an error is transient. `ring` is the newest ring known to exist.
+    pub(super) fn is_transient(&self, error: &RequestError, ring: RingVersion) -> bool {
+        match error {
+            RequestError::NotEnoughReplicas { .. } | RequestError::NotEnoughRegions { .. } => {
+                self.is_connecting || self.is_behind(ring)
+            }
+            RequestError::Moving { .. } | RequestError::NotMember => self.is_behind(ring),
+            _ => false,
+        }
+    }
+
+    /// Whether this node's ring is older than `ring`.
+    pub(super) fn is_behind(&self, ring: RingVersion) -> bool {
+        self.shared.view.ring_version() < ring
+    }
+
+    /// Schedules a request to be retried after a delay, or earlier if conditions change.
+    pub(super) fn postpone(&mut self, postponed: Postponed, env: &mut Env<'_>) {
+        let RequestInfo { id, deadline, .. } = postponed.info;
+        let retry_at = postponed.next_retry(env.now.instant);
+        for (at, timer) in [(deadline.at(), Timer::Deadline(id)), (retry_at, Timer::Retry(id))] {
+            env.out.push(Effect::SetTimer { at, timer });
+        }
+        self.postponed.insert(id, Box::new(postponed));
+    }
+
+    /// Handles a postponed request's timers. At the deadline, fails the request with the error that caused it
+    /// to be postponed.
+    pub(super) fn step_postponed(&mut self, id: RequestId, event: &Event, env: &mut Env<'_>) {
+        match event {
+            Event::Retry => self.retry_postponed(id, env),
+            Event::Deadline => {
+                if let Some(postponed) = self.postponed.remove(&id) {
+                    postponed.give_up(&mut self.shared.context(env));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Retries a postponed request under a new id, so that responses to its earlier messages are ignored.
+    fn retry_postponed(&mut self, id: RequestId, env: &mut Env<'_>) {
+        let Some(postponed) = self.postponed.remove(&id) else { return };
+        let Postponed { info, request, ring, .. } = *postponed;
+        let info = RequestInfo { id: self.shared.ids.next(), ..info };
+        match request {
+            PostponedRequest::Put(origin, put) => {
+                self.start_admitted_put(info, origin, ring, put, env);
+            }
+            PostponedRequest::Read(id, operation) => {
+                let request = ClientRequest { id, operation, deadline: info.deadline };
+                self.start_client_request(info, request, env);
+            }
+        }
     }
 }

@@ -1,14 +1,17 @@
 //! Serves peers' writes, reads and listings, as a replica of the key or as a fallback that stores hints
-//! (rules 8 to 11).
+//! (rules 8 to 11). Also serves the change logs (rule 23).
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use super::rounds::request_round;
+use crate::access::Denied;
 use crate::encoded::EncodedState;
-use crate::hints::{HintError, HintWriter, NewHint};
+use crate::hints::{HintError, HintWriter, Hints, NewHint};
 use crate::identity::NodeId;
 use crate::lifecycle::InactiveReason;
 use crate::object::{Cell, ObjectKey, ObjectState, Sibling};
+use crate::protocol::changes::{ChangesPage, ChangesRequest};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::DiskLevel;
 use crate::protocol::keys::{KeysPage, KeysRequest};
@@ -16,6 +19,7 @@ use crate::protocol::message::{
     AckMode, AckStage, Purpose, ReadKind, ReadResponse, ReplicateRefusal, RequestId,
 };
 use crate::protocol::request::{ListPage, ListRequest};
+use crate::protocol::snapshot::{MemberQuery, MoreRows};
 use crate::replica::{Durability, MergeError, ReplicaLimits, Waiter};
 use crate::ring::RingVersion;
 use crate::ring::transfer::{Epoch, MoveLevel};
@@ -50,6 +54,7 @@ impl Shard {
         incoming: &IncomingWrite,
         key: &ObjectKey,
         state: &EncodedState,
+        more_rows: &MoreRows,
         env: &mut Env<'_>,
     ) -> Option<AckResult> {
         if let Some(epoch) = self.shared.view.refuses_write(incoming.partition, incoming.epoch) {
@@ -112,9 +117,12 @@ impl Shard {
         let waiter =
             Waiter::Peer { node: incoming.from, request, partition, hint_owner, received_at };
         let result = match hint_owner {
+            _ if !more_rows.is_empty() => {
+                self.store_command(incoming, (key, state), more_rows, waiter, env)
+            }
             Some(owner) => {
                 let hint = NewHint { owner, key, partition, state };
-                self.store_hint(&hint, waiter, env)
+                self.store_hint(env, |hints, writer| hints.insert(&hint, waiter, writer))
             }
             None if incoming.purpose == Purpose::Repair => self
                 .shared
@@ -144,15 +152,52 @@ impl Shard {
         }
     }
 
-    fn store_hint(
+    /// Stores the rows of a command in one batch. A refusal for a damaged row or for full hints may leave a part of them,
+    /// as a repair would.
+    fn store_command(
         &mut self,
-        hint: &NewHint<'_>,
+        incoming: &IncomingWrite,
+        first: (&ObjectKey, &EncodedState),
+        more_rows: &MoreRows,
         waiter: Waiter,
         env: &mut Env<'_>,
     ) -> Result<Durability, ReplicateRefusal> {
+        let partition = incoming.partition;
+        let more_rows = more_rows.as_slice().iter().map(|(key, state)| (key, state));
+        let object = |key: &'_ ObjectKey| (key.token().member_range(), key.generation());
+        for (key, state) in more_rows.clone() {
+            if object(key) != object(first.0) || key.bucket() != first.0.bucket() {
+                return Err(ReplicateRefusal::Undecodable);
+            }
+            if self.is_disk_full_for(incoming.purpose, state) {
+                return Err(ReplicateRefusal::DiskReserve);
+            }
+        }
+        let hint_owner = self.hint_owner(incoming.purpose, partition);
+        let first_effect = env.out.as_slice().len();
+        let stored = std::iter::once(first).chain(more_rows).try_for_each(|(key, state)| {
+            if let Some(owner) = hint_owner {
+                let hint = NewHint { owner, key, partition, state };
+                self.store_hint(env, |hints, writer| hints.insert_row(&hint, writer).map(drop))
+            } else {
+                self.shared.replica.merge_row(key, state, env.store, env.out).map_err(merge_refusal)
+            }
+        });
+        env.out.join_writes(first_effect);
+        stored?;
+        let is_pending = self.shared.replica.commits.wait_for_all(waiter);
+        Ok(if is_pending { Durability::Pending } else { Durability::OnDisk })
+    }
+
+    /// Runs the insertion of a hint, and counts its outcome.
+    fn store_hint<T>(
+        &mut self,
+        env: &mut Env<'_>,
+        insert: impl FnOnce(&mut Hints, &mut HintWriter<'_>) -> Result<T, HintError>,
+    ) -> Result<T, ReplicateRefusal> {
         let commits = &mut self.shared.replica.commits;
         let mut writer = HintWriter { wall: env.now.wall, commits, store: env.store, out: env.out };
-        let result = self.shared.hints.insert(hint, waiter, &mut writer);
+        let result = insert(&mut self.shared.hints, &mut writer);
         match &result {
             Ok(_) => self.shared.counts.hints_stored += 1,
             Err(_) => self.shared.counts.hints_refused += 1,
@@ -217,6 +262,7 @@ impl Shard {
     pub(super) fn serve_read(
         &mut self,
         key: &ObjectKey,
+        members: Option<&MemberQuery>,
         kind: ReadKind,
         epoch: Epoch,
         min_round: CollectRound,
@@ -236,6 +282,12 @@ impl Shard {
         let mut cx = self.shared.context(env);
         cx.advance_round(key, min_round);
         let result = match kind {
+            _ if let Some(members) = members => {
+                cx.readable_snapshot(key, members).map(|(snapshot, round)| match kind {
+                    ReadKind::State => (ReadResponse::Snapshot(Arc::new(snapshot)), round),
+                    ReadKind::Digest => (ReadResponse::Digest(snapshot.digest()), round),
+                })
+            }
             ReadKind::State => {
                 cx.readable_state(key).map(|(state, round)| (ReadResponse::State(state), round))
             }
@@ -301,6 +353,72 @@ impl Shard {
             generation: self.shared.view.lifecycles.generation(&request.bucket),
             ..page
         }))
+    }
+
+    /// Returns the next page of a bucket's log; `None` if it is currently unreadable.
+    pub(super) fn serve_changes(
+        &mut self,
+        request: &ChangesRequest,
+        env: &mut Env<'_>,
+    ) -> Result<Option<ChangesPage>, Denied> {
+        let Some(ring) =
+            self.shared.view.ring.clone().filter(|_| self.shared.phase == Phase::Running)
+        else {
+            return Ok(None);
+        };
+        if !self.shared.replica.changes.is_watched(&request.bucket) {
+            let (_, complete) = self.partitions_to_cover();
+            self.shared.replica.changes.start(
+                env.now,
+                &request.bucket,
+                |bucket| self.shared.view.buckets.contains_key(bucket),
+                complete,
+                &mut self.shared.replica.commits,
+                env.out,
+            )?;
+        }
+        let (view, n) = (&self.shared.view, self.shared.view.bucket(&request.bucket).fixed.n);
+        let is_primary = |partition| {
+            !view.is_moving(partition)
+                && ring.primaries(view.region, partition, n).contains(&view.me)
+        };
+        Ok(self.shared.replica.changes_page(request, is_primary, env.store, env.out))
+    }
+
+    /// Updates the set of partitions that the change logs cover.
+    pub(super) fn update_log_coverage(&mut self, env: &mut Env<'_>) {
+        if !self.shared.replica.changes.is_idle() {
+            let (owned, complete) = self.partitions_to_cover();
+            self.shared.replica.changes.update_coverage(
+                env.now,
+                &owned,
+                &complete,
+                &mut self.shared.replica.commits,
+                env.out,
+            );
+        }
+    }
+
+    /// Returns the readable partitions that this node owns, and the subset that isn't moving.
+    fn partitions_to_cover(&self) -> (BTreeSet<Partition>, BTreeSet<Partition>) {
+        let Some(ring) = &self.shared.view.ring else { return Default::default() };
+        // A departing owner may have been behind, so readers must scan once it no longer serves gets. Usually
+        // its successor's log triggers that scan. Without a successor, the remaining owners log the partition
+        // again.
+        let members = self.shared.view.local_ring().map_or(0, |local| local.members.len());
+        let has_no_successors = members < usize::from(ring.replicas) || ring.cancellation.is_some();
+        let owned = self.shared.slot.partitions(&self.shared.view).filter(|&partition| {
+            ring.owns(self.config.me, partition)
+                && self.shared.readable.contains(partition)
+                && !(has_no_successors && self.shared.view.is_moving(partition))
+        });
+        let owned: BTreeSet<Partition> = owned.collect();
+        let complete = owned
+            .iter()
+            .copied()
+            .filter(|&partition| !self.shared.view.is_moving(partition))
+            .collect();
+        (owned, complete)
     }
 }
 

@@ -1,25 +1,26 @@
 //! Applies a write to one row at the minting replica, replacing existing entries with new ones that each get
 //! their own dot.
 
+mod codec;
 mod editor;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::editor::Editor;
-use super::{DEDUP_RETENTION, Document, Head, MAX_ENTRIES, Score, TypeError, Update, runs};
+use super::{
+    CounterExpiry, DEDUP_RETENTION, Document, Head, MAX_ENTRIES, Score, TypeError, Update, runs,
+};
 use crate::object::context::Context;
-use crate::object::entry::{put_slot, read_slot};
-use crate::object::fields::{Reader, put_bytes, put_expiry, put_number};
 use crate::object::{
-    Amount, Cell, ConflictRule, Container, CounterStep, DecodeError, Entry, Generation,
-    ObjectState, Sibling, Slot, Writer,
+    Amount, Cell, ConflictRule, Container, CounterStep, Entry, Generation, ObjectState, Sibling,
+    Slot, Writer,
 };
 use crate::time::{Stamp, WallTime};
-use crate::version::Dot;
+use crate::version::{Dot, VersionVector};
 
 /// The maximum total size of a row's values. This is half the 64 MiB limit on rows sent to older nodes,
 /// because a merge can double a row's size.
@@ -28,13 +29,6 @@ const MAX_ROW_BYTES: usize = 32 << 20;
 const MAX_EDITS: usize = 8 * MAX_ENTRIES;
 /// An upper bound on the encoded size of a client's counter entry.
 const CLIENT_ENTRY_BYTES: usize = 128;
-
-const CLEAR_TAG: u8 = 0;
-const WRITE_TAG: u8 = 1;
-const CONFIRM_HEAD_TAG: u8 = 2;
-const TRIM_TAG: u8 = 3;
-const CLEAR_SEEN_TAG: u8 = 4;
-const RENEW_TAG: u8 = 5;
 
 /// A write to one row of a typed object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -70,7 +64,7 @@ pub enum Edit {
     Clear(Slot),
     /// Writes a cell. For a node's counter step, `total` is the amount to add.
     Write(Slot, Cell),
-    /// Confirms a collection's head with this rank, unless it was removed meanwhile. Needs the second data format.
+    /// Confirms a collection's head with this rank, unless a floor has removed it meanwhile. Needs the second data format.
     ConfirmHead(Container, Stamp),
     /// Clears the row of a sorted set's member, if its score is within these bounds.
     Trim(RangeInclusive<Score>),
@@ -78,13 +72,31 @@ pub enum Edit {
     ClearSeen,
     /// Sets the expiry of the plain values in [`Change::seen`]. Needs the third data format.
     Renew(Option<WallTime>),
+    /// The head's part of an exact delete or replacement. It sets no floor. Only commands have this edit, and the next two.
+    Delete(Box<Deletion>),
+    /// Removes the entries of a member's row as it was read. Later updates survive.
+    ///
+    /// That state is never merged, so it may be from before a collection round, like a context.
+    Remove(Box<ObjectState>),
+    /// Deletes the members up to this stamp, and keeps the head. It ends the replacement of a large collection.
+    RaiseFloor(Stamp),
+}
+
+/// The versions that an exact delete removes from a head.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Deletion {
+    pub container: Container,
+    /// The writes that the delete has seen.
+    pub covered: VersionVector,
+    /// Whether some members stay, so that only plain values are removed here.
+    pub spares_members: bool,
 }
 
 impl Edit {
     fn slot(&self) -> &Slot {
         match self {
             Self::Clear(slot) | Self::Write(slot, _) => slot,
-            Self::ConfirmHead(..) | Self::Trim(_) | Self::ClearSeen | Self::Renew(_) => &None,
+            _ => &None,
         }
     }
 }
@@ -145,13 +157,46 @@ impl Change {
     }
 
     pub fn removes_member(&self) -> bool {
-        self.head_stamps.is_some() && matches!(self.edits[..], [Edit::Clear(None) | Edit::Trim(_)])
+        self.head_stamps.is_some()
+            && matches!(self.edits[..], [Edit::Clear(None) | Edit::Trim(_) | Edit::Remove(_)])
+    }
+
+    /// Whether the change inserts a set's member or overwrites a field. A late one counts as made on arrival, and then
+    /// undone by a later removal (rule 2).
+    pub fn yields_to_removal(&self) -> bool {
+        self.head_stamps.is_some()
+            && matches!(
+                self.edits[..],
+                [Edit::Write(None, Cell::Member)] | [Edit::Clear(None), Edit::Write(None, _)]
+            )
+    }
+
+    /// The type of the collection, if this is the head's part of an insertion.
+    pub fn inserted_container(&self) -> Option<Container> {
+        match self.edits.last()? {
+            Edit::Write(None, Cell::Head(container)) => Some(*container),
+            _ => None,
+        }
+    }
+
+    /// Whether the change writes a value that is not a collection of this type.
+    fn writes_other_type(&self, container: Container) -> bool {
+        let is_other = |cell: &Cell| cell.is_value() && *cell != Cell::Head(container);
+        self.edits.iter().any(|edit| matches!(edit, Edit::Write(_, cell) if is_other(cell)))
+    }
+
+    /// Whether this is the head's part of a replacement that sets no floor first.
+    pub(super) fn replaces_members(&self) -> bool {
+        matches!(self.edits[..], [Edit::Delete(_), _])
     }
 
     /// Whether the change may replace a head's value, and so must first remove an expired one.
     fn updates_head(&self) -> bool {
         self.head_stamps.is_none()
-            && !matches!(self.edits[..], [Edit::ConfirmHead(..) | Edit::Renew(_)])
+            && !matches!(
+                self.edits[..],
+                [Edit::ConfirmHead(..) | Edit::Renew(_) | Edit::Delete(_) | Edit::RaiseFloor(_)]
+            )
     }
 
     fn is_expiry_only(&self) -> bool {
@@ -185,6 +230,11 @@ impl Change {
         dots.any(|dot| !self.has_seen(dot))
     }
 
+    /// Whether the change is based on a read from before this collection round. If that is unknown, every read is.
+    pub fn was_read_before(&self, round: Option<u64>) -> bool {
+        self.seen.as_ref().is_some_and(|seen| round.is_none_or(|round| seen.round < round))
+    }
+
     fn has_seen(&self, dot: Dot) -> bool {
         self.seen.as_ref().is_some_and(|seen| seen.state.vector().covers(dot))
     }
@@ -206,7 +256,9 @@ impl Change {
         let is_disputed =
             |sibling: &Sibling| sibling.live(wall).is_none() && sibling.live(undisputed).is_some();
         let has_disputed_sibling = state.siblings().iter().any(is_disputed);
-        if head.has_row_expired(state, wall) {
+        if head.is_deleted {
+            false
+        } else if head.has_row_expired(state, wall) {
             has_disputed_sibling || !head.has_row_expired(state, undisputed)
         } else {
             has_disputed_sibling && head.value.is_none()
@@ -314,7 +366,8 @@ impl Change {
         let since = self
             .head_stamps
             .map_or(Stamp::default(), |(_, since)| since_stamps.fold(since, Stamp::max));
-        let keeps_expiry = self.is_delete() && !state.has_collection_head();
+        let keeps_expiry = self.is_delete() && !state.has_collection_head() && !is_permanent(state);
+        let expiry = keeps_expiry.then(|| CounterExpiry::of(state)).flatten();
         let mut editor = Editor { since, keeps_expiry, ..Editor::new(self, state, minter) };
         if let Some((floor, _)) = self.head_stamps {
             editor.prepare_member(floor);
@@ -341,12 +394,27 @@ impl Change {
                     Ok(())
                 }
                 Edit::Renew(expires_at) => editor.renew(*expires_at),
+                Edit::Delete(deletion) => {
+                    editor.delete(deletion);
+                    Ok(())
+                }
+                Edit::Remove(read) => {
+                    editor.remove(read);
+                    Ok(())
+                }
+                Edit::RaiseFloor(floor) => {
+                    editor.raise_floor(*floor);
+                    Ok(())
+                }
             };
             // Without a quorum read, the error may only mean that this replica is stale.
             result.map_err(|error| if self.seen.is_none() { TypeError::Unsure } else { error })?;
         }
         if self.removes_member() {
             editor.date_removal();
+        }
+        if let Some(expiry) = expiry {
+            expiry.restore(editor.state, editor.minter.next_dot);
         }
         let (entries, bytes) = size(state, wall);
         let is_full =
@@ -376,93 +444,6 @@ impl Change {
             editor.add_marker(None, removed, context.stamp);
         }
     }
-
-    pub fn encode(&self) -> Bytes {
-        let mut out = BytesMut::new();
-        out.put_u8(u8::from(self.seen.is_some()));
-        if let Some(Seen { round, state, .. }) = &self.seen {
-            put_number(&mut out, *round);
-            put_bytes(&mut out, &state.encode());
-        }
-        out.put_u8(u8::from(self.head_stamps.is_some()));
-        if let Some((floor, since)) = self.head_stamps {
-            out.put_u64(floor.to_bits());
-            out.put_u64(since.to_bits());
-        }
-        put_expiry(&mut out, self.expires_at);
-        // The two share a flag, so that older releases can decode it. They ignore it for a collection's head.
-        out.put_u8(u8::from(self.integer_only || self.keeps_rank));
-        put_number(&mut out, self.edits.len() as u64);
-        for edit in &self.edits {
-            put_slot(&mut out, edit.slot().as_ref());
-            match edit {
-                Edit::Clear(_) => out.put_u8(CLEAR_TAG),
-                Edit::ClearSeen => out.put_u8(CLEAR_SEEN_TAG),
-                Edit::Renew(expires_at) => {
-                    out.put_u8(RENEW_TAG);
-                    put_expiry(&mut out, *expires_at);
-                }
-                Edit::Write(_, cell) => {
-                    out.put_u8(WRITE_TAG);
-                    cell.encode(&mut out);
-                }
-                Edit::ConfirmHead(container, rank) => {
-                    out.put_u8(CONFIRM_HEAD_TAG);
-                    Cell::Head(*container).encode(&mut out);
-                    out.put_u64(rank.to_bits());
-                }
-                Edit::Trim(bounds) => {
-                    out.put_u8(TRIM_TAG);
-                    out.put_u64(bounds.start().0);
-                    out.put_u64(bounds.end().0);
-                }
-            }
-        }
-        out.freeze()
-    }
-
-    pub fn decode(encoded: Bytes) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(encoded);
-        let mut change = Self::default();
-        if reader.flag()? {
-            let round = reader.number()?;
-            change.seen = Some(Seen {
-                round,
-                generation: None,
-                state: ObjectState::decode(&reader.bytes()?)?,
-            });
-        }
-        if reader.flag()? {
-            change.head_stamps = Some((
-                Stamp::from_bits(reader.fixed_u64()?),
-                Stamp::from_bits(reader.fixed_u64()?),
-            ));
-        }
-        change.expires_at = reader.expiry()?;
-        change.integer_only = reader.flag()?;
-        for _ in 0..reader.count(2)? {
-            let slot = read_slot(&mut reader)?;
-            change.edits.push(match reader.byte()? {
-                CLEAR_TAG => Edit::Clear(slot),
-                CLEAR_SEEN_TAG => Edit::ClearSeen,
-                RENEW_TAG => Edit::Renew(reader.expiry()?),
-                WRITE_TAG => Edit::Write(slot, Cell::decode(&mut reader)?),
-                CONFIRM_HEAD_TAG if let Cell::Head(container) = Cell::decode(&mut reader)? => {
-                    Edit::ConfirmHead(container, Stamp::from_bits(reader.fixed_u64()?))
-                }
-                TRIM_TAG => Edit::Trim(Score(reader.fixed_u64()?)..=Score(reader.fixed_u64()?)),
-                _ => return Err(DecodeError::NotCanonical("an edit is of an unknown kind")),
-            });
-        }
-        reader.end()?;
-        if matches!(
-            change.edits[..],
-            [.., Edit::Write(_, Cell::Head(_))] | [Edit::Write(_, Cell::Expiry(_))]
-        ) {
-            change.keeps_rank = std::mem::take(&mut change.integer_only);
-        }
-        Ok(change)
-    }
 }
 
 /// Deletes a head's expired value during a collection round. This raises the head's floor, which deletes the
@@ -483,6 +464,12 @@ pub fn without_expired(
 fn count_slots(state: &ObjectState) -> usize {
     let values = state.entries().iter().filter(|entry| entry.cell.is_value());
     values.filter_map(|entry| entry.slot.as_ref()).collect::<BTreeSet<_>>().len()
+}
+
+/// Whether the row has a typed value without an expiry. Any expiry entry is then that of an earlier value.
+fn is_permanent(state: &ObjectState) -> bool {
+    let head = Head::from_state(state);
+    head.value.is_some() && head.expires_at.is_none()
 }
 
 /// The number of client-created entries in a row, or of its members if that is higher, and the size of their values. Client ids that are too old

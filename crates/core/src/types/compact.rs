@@ -96,7 +96,7 @@ pub fn compact_row(
             sequence: 1,
             total,
         });
-        compacted.add_entry(Entry { dot, stamp, since, slot: slot.clone(), cell });
+        compacted.add_entry(Entry { dot, stamp, since, tie: 0, slot: slot.clone(), cell });
     }
     compacted
 }

@@ -3,9 +3,11 @@
 //! The `since` of a counter's runs records its *origin*: the stamp of the number that its first increment saw, or else that
 //! increment's own stamp. Older releases record none.
 
-use super::row::newest_expiry;
-use crate::object::{Amount, Cell, ConflictRule, Content, ObjectState, Sibling};
+use super::Document;
+use super::row::{Head, newest_expiry};
+use crate::object::{Amount, Cell, ConflictRule, Content, Entry, ObjectState, Sibling};
 use crate::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
+use crate::version::Dot;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CounterBase<'a> {
@@ -20,6 +22,36 @@ impl CounterBase<'_> {
     pub(super) fn includes(&self, sibling: &Sibling) -> bool {
         sibling.dot == self.sibling.dot
             || sibling.stamp <= self.origin && sibling.has_value_of(self.sibling)
+    }
+}
+
+/// A counter's expiry, which its delete must leave for a concurrent increment. That replies 2, for example, so its client
+/// sets no expiry.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CounterExpiry {
+    at: WallTime,
+    /// As low as possible, so that any concurrent renewal wins.
+    stamp: Stamp,
+}
+
+impl CounterExpiry {
+    pub(crate) fn of(state: &ObjectState) -> Option<Self> {
+        let head = Head::from_state(state);
+        let at = head.expires_at.filter(|_| matches!(head.value, Some(Document::Counter(_))))?;
+        // The tombstone of a base is stamped just above it, and removes the entries up to there.
+        let above_base = || state.overwritten_up_to().unwrap_or_default().next().next();
+        let stamp = newest_expiry(state, None).map_or_else(above_base, |(stamp, _)| stamp);
+        Some(Self { at, stamp })
+    }
+
+    /// Adds the expiry after a delete, if that has removed it with the counter's base, or by a context.
+    pub(crate) fn restore(self, state: &mut ObjectState, next_dot: &mut dyn FnMut() -> Dot) {
+        let Self { at, stamp } = self;
+        if newest_expiry(state, None).is_none() && Some(stamp) > state.overwritten_up_to() {
+            let cell = Cell::Expiry(Some(at));
+            let since = Stamp::default();
+            state.add_entry(Entry { dot: next_dot(), stamp, since, tie: 0, slot: None, cell });
+        }
     }
 }
 
@@ -76,8 +108,7 @@ mod tests {
     use crate::identity::ActorId;
     use crate::object::context::Context;
     use crate::object::{Metadata, Value};
-    use crate::types::{Change, Document, Edit, Head, Minter, Seen, Update};
-    use crate::version::Dot;
+    use crate::types::{Change, Edit, Minter, Seen, Update};
 
     fn apply(state: &mut ObjectState, rule: ConflictRule, millis: u64, change: &Change) {
         let (wall, mut counter) = (WallTime::from_millis(millis), millis);

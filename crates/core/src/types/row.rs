@@ -17,6 +17,9 @@ use crate::time::{Stamp, WallTime};
 
 /// Few rows have more entries, so computing a value rarely allocates.
 const INLINE_ENTRIES: usize = 8;
+/// The tie number of a head whose writer has seen the collection's expiry.
+pub(super) const SAW_EXPIRY: u32 = 1;
+
 type Entries<'a> = SmallVec<[&'a Entry; INLINE_ENTRIES]>;
 
 /// A row's entries, with the delete state that determines which of them are live.
@@ -26,6 +29,7 @@ pub(super) struct Row<'a> {
     floor: Option<Stamp>,
     /// With last-write-wins, the plain value.
     put: Option<&'a Sibling>,
+    siblings: &'a [Sibling],
     /// With last-write-wins, the stamp of the plain value or tombstone.
     overwritten_up_to: Stamp,
     /// The last step of each run that a delete has seen.
@@ -53,7 +57,8 @@ impl<'a> Row<'a> {
         }
         let put = state.siblings().first().filter(|_| state.rule() == ConflictRule::LastWriteWins);
         let overwritten_up_to = state.overwritten_up_to().unwrap_or_default();
-        Self { entries: state.entries(), floor, put, overwritten_up_to, cleared }
+        let siblings = state.siblings();
+        Self { entries: state.entries(), floor, put, siblings, overwritten_up_to, cleared }
     }
 
     /// The newest stamp that a delete of this slot has seen.
@@ -111,7 +116,7 @@ impl<'a> Row<'a> {
         }
         let top_level = self.merge_slot(self.without_unconfirmed(own_entries), base);
         if slots.is_empty() {
-            return top_level;
+            return top_level.or_else(|| self.deleted_type().map(Document::empty));
         }
         let mut members = BTreeSet::new();
         let mut fields = BTreeMap::new();
@@ -127,6 +132,38 @@ impl<'a> Row<'a> {
             .into_iter()
             .chain(nested.into_iter().filter(|value| !value.is_empty()))
             .max_by_key(Document::kind)
+    }
+
+    /// The type that an exact delete has left, unless the row has a typed or plain value.
+    fn deleted_type(&self) -> Option<Container> {
+        let deleted = self.entries.iter().filter_map(|entry| match entry.cell {
+            Cell::Deleted(container) => Some((entry.stamp, container)),
+            _ => None,
+        });
+        let (_, container) = deleted.max()?;
+        let has_value = self.live_entries().next().is_some()
+            || self.siblings.iter().any(|sibling| sibling.content != Content::Tombstone);
+        (!has_value).then_some(container)
+    }
+
+    /// Whether a delete has left the expiry with this stamp, and the value began after that delete. Its writer would have
+    /// removed the expiry, but couldn't see it: for example, only fallbacks were on its side of a split.
+    fn began_anew_after(&self, expiry: Stamp) -> bool {
+        let began_after_delete = |entry: &Entry| {
+            let is_head = matches!(entry.cell, Cell::Head(_));
+            let deletes = self.entries.iter().filter(|mark| match mark.cell {
+                Cell::Deleted(_) => is_head,
+                Cell::Cleared { .. } => !is_head && mark.slot.is_none(),
+                _ => false,
+            });
+            let began_at =
+                if matches!(entry.cell, Cell::Count(_)) { entry.since } else { entry.stamp };
+            let deleted_at = deletes.map(|mark| mark.stamp).max();
+            deleted_at.is_some_and(|deleted_at| expiry < deleted_at && deleted_at <= began_at)
+                && !(is_head && entry.tie == SAW_EXPIRY)
+        };
+        let mut live = self.live_entries().peekable();
+        live.peek().is_some() && live.all(began_after_delete)
     }
 
     /// Omits unconfirmed heads, unless there is nothing else.
@@ -156,7 +193,7 @@ impl<'a> Row<'a> {
     fn merge_slot(&self, mut entries: Entries<'a>, base: Option<Amount>) -> Option<Document> {
         let sum = self.sum(entries.iter().copied());
         entries.retain(|entry| !matches!(entry.cell, Cell::Count(_)));
-        entries.sort_unstable_by_key(|entry| (entry.stamp, entry.dot));
+        entries.sort_unstable_by_key(|entry| (entry.stamp, entry.tie, entry.dot));
         let values = entries.iter().filter_map(|entry| match &entry.cell {
             Cell::Register(bytes) => Some(Document::Register(bytes.clone())),
             Cell::Flag(is_on) => Some(Document::Flag(*is_on)),
@@ -165,7 +202,7 @@ impl<'a> Row<'a> {
             Cell::Max(number) => Some(Document::Max(*number)),
             Cell::Distinct(sketch) => Some(Document::Distinct(sketch.clone())),
             Cell::Head(container) => Some(Document::empty(*container)),
-            Cell::Count(_) | Cell::Expiry(_) | Cell::Cleared { .. } => None,
+            Cell::Count(_) | Cell::Expiry(_) | Cell::Cleared { .. } | Cell::Deleted(_) => None,
         });
         let value = values.reduce(|older, newer| match (older, newer) {
             (Document::Flag(a), Document::Flag(b)) => Document::Flag(a || b),
@@ -222,6 +259,8 @@ pub struct Head {
     pub expires_at: Option<WallTime>,
     /// Members whose `since` is at most this stamp are deleted.
     pub floor: Stamp,
+    /// Whether the value is only the type that an exact delete has left. It has no members, unless that delete missed some.
+    pub is_deleted: bool,
 }
 
 impl Head {
@@ -235,16 +274,19 @@ impl Head {
         let (row, base) = (Row::new(state, None), counter_base(state));
         let value = row.value(base.map(|base| base.amount));
         let container = value.as_ref().and_then(|value| value.kind().container());
-        let expires_at = match (&value, newest_expiry(state, container)) {
+        let expiry =
+            newest_expiry(state, container).filter(|(stamp, _)| !row.began_anew_after(*stamp));
+        let expires_at = match (&value, expiry) {
             (Some(_), Some((_, at))) => at,
             (Some(Document::Counter(_)), None) => base.and_then(|base| base.expires_at),
             _ => None,
         };
-        Self { value, expires_at, floor: row.head_floor() }
+        let is_deleted = container.is_some() && row.deleted_type().is_some();
+        Self { value, expires_at, floor: row.head_floor(), is_deleted }
     }
 
     /// The [`Self::floor`] alone, which is cheaper than the value.
-    pub(crate) fn floor_of(state: &ObjectState) -> Stamp {
+    pub fn floor_of(state: &ObjectState) -> Stamp {
         Row::new(state, None).head_floor()
     }
 
@@ -306,6 +348,11 @@ impl Head {
     /// The object's container type, if it is a live set or map at time `at`.
     pub fn container(&self, at: WallTime) -> Option<Container> {
         self.live(at)?.kind().container()
+    }
+
+    /// Like [`Self::container`], but also if the collection has expired.
+    pub fn stored_container(&self) -> Option<Container> {
+        self.value.as_ref()?.kind().container()
     }
 
     /// Converts the state for clients of plain objects, replacing all entries with a single sibling that

@@ -159,8 +159,12 @@ impl<W: Observer> Cluster<W> {
         key: &ObjectKey,
         with_context: bool,
     ) -> GetResponse {
-        let operation =
-            Operation::Get { key: key.clone(), quorum: QuorumSettings::default(), with_context };
+        let operation = Operation::Get {
+            key: key.clone(),
+            quorum: QuorumSettings::default(),
+            with_context,
+            members: None,
+        };
         match self.request(coordinator, operation) {
             Response::Get(response) => *response,
             other => panic!("a get was answered with {other:?}"),

@@ -48,7 +48,7 @@ impl Cutoffs {
     }
 
     fn is_newer_entry(self, entry: &Entry) -> bool {
-        !self.is_deleted(entry) && self.is_newer(entry.stamp, entry.cell.is_marker())
+        !self.is_deleted(entry) && self.is_newer(entry.stamp, entry.cell.is_delete())
     }
 
     /// Whether a member was deleted with its collection, perhaps by the same transaction.
@@ -79,6 +79,7 @@ impl Effect {
         match operation {
             Operation::Put(put) => match &put.value {
                 NewValue::Typed(change) => Self::of_change(change),
+                NewValue::Command(_) => unreachable!("a command is judged row by row"),
                 _ if is_strong && put.context.is_some() => Self::Harmless,
                 _ if is_strong => Self::Modifies,
                 _ if rule == ConflictRule::Siblings => Self::Harmless,
@@ -99,10 +100,17 @@ impl Effect {
         }
     }
 
-    fn of_change(change: &Change) -> Self {
+    pub(super) fn of_change(change: &Change) -> Self {
         let adds = |edit: &Edit| matches!(edit, Edit::Write(_, cell) if is_addition(cell));
         match change.edits[..] {
-            [] | [Edit::ClearSeen | Edit::ConfirmHead(..)] => Self::Harmless,
+            []
+            | [
+                Edit::ClearSeen
+                | Edit::ConfirmHead(..)
+                | Edit::Delete(_)
+                | Edit::Remove(_)
+                | Edit::RaiseFloor(_),
+            ] => Self::Harmless,
             [Edit::Write(None, Cell::Expiry(_)) | Edit::Renew(_)] => Self::Renews,
             [Edit::Write(None, Cell::Member)] => Self::InsertsMember,
             _ if change.removes_member() => Self::RemovesMember,
@@ -140,7 +148,7 @@ impl Effect {
         let has_later_plain = newer_plain.iter().any(|sibling| sibling.stamp > cutoffs.arrived);
         let is_overwritten = has_later_plain
             || newer.iter().any(|entry| !is_addition(&entry.cell) && entry.stamp > cutoffs.arrived);
-        let is_live = |entry: &&Entry| !entry.cell.is_marker() && !cutoffs.is_deleted(entry);
+        let is_live = |entry: &&Entry| !entry.cell.is_delete() && !cutoffs.is_deleted(entry);
         let mut values = state.entries().iter().filter(is_live);
         match self {
             Self::Harmless => Verdict::WriteBeside,

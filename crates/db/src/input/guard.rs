@@ -1,5 +1,7 @@
 //! Decides for each operation of a request whether it may start, and executes late writes.
 
+mod commands;
+
 use std::ops::DerefMut;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +14,8 @@ use stator_core::protocol::request::{
     ClientResult, GetResponse, NewValue, Operation, Precedence, PutRequest, PutResponse,
     RequestError, Response, StrongOutcome,
 };
-use stator_core::quorum::{Level, QuorumSettings};
+use stator_core::protocol::snapshot::MemberQuery;
+use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
 use stator_core::ring::view::View;
 use stator_core::strong::{Condition, Refusal, Work};
 use stator_core::time::{Instant, MAX_CLOCK_SKEW, Now, Stamp, WallTime};
@@ -22,6 +25,7 @@ use stator_core::types::{Change, Edit, Head};
 use super::InputAge;
 use super::conflict::{Cutoffs, Effect, Verdict};
 use crate::bulk_delete::stamp_cutoff;
+use crate::db::PROBE_SHARE;
 
 /// A write that ends within this time of the last reply needs no record, since [`Cutoffs`] allow for it.
 const UNRECORDED_TIME: Duration = Duration::from_millis(100);
@@ -85,6 +89,7 @@ struct Started {
     timeout: Duration,
     row: Option<Token>,
     is_write: bool,
+    is_probe: bool,
     /// The highest stamp that the write may get.
     max_stamp: Option<Stamp>,
 }
@@ -93,7 +98,7 @@ impl Started {
     #[inline]
     fn new(at: Instant, operation: &Operation, timeout: Duration) -> Self {
         let row = operation.key().map(ObjectKey::token);
-        Self { at, timeout, row, is_write: operation.is_write(), max_stamp: None }
+        Self { at, timeout, row, is_write: operation.is_write(), is_probe: false, max_stamp: None }
     }
 }
 
@@ -142,6 +147,8 @@ impl InputGuard {
                 started.max_stamp = self.limit_stamp(connection, &mut operation, Stamp::default());
             }
             retry = self.is_patient.then(|| operation.clone());
+        } else {
+            started.is_probe = self.is_probe(&operation, timeout);
         }
         match (connection.send(Step::Request, operation, timeout).await, retry) {
             // Its turn didn't come within the timeout, so it is late now.
@@ -150,6 +157,15 @@ impl InputGuard {
             }
             (result, _) => self.finish(connection, started, result),
         }
+    }
+
+    /// Whether the read is the short probe of a replacement, which goes on with a floor if its primaries are silent.
+    #[inline]
+    fn is_probe(&self, operation: &Operation, timeout: Duration) -> bool {
+        matches!(operation, Operation::Get { members: Some(members), quorum, .. }
+            if matches!(**members, MemberQuery::All)
+                && quorum.mode == Some(QuorumMode::Strict)
+                && timeout <= self.request_timeout / PROBE_SHARE)
     }
 
     /// Refuses a write behind a timeout or a freeze. Otherwise, returns how long its client has waited.
@@ -171,7 +187,7 @@ impl InputGuard {
     /// Whether the write is a typed update that goes on without its read (rule 24). Its request hasn't failed.
     fn is_blind_update(&self, operation: &Operation) -> bool {
         matches!(operation, Operation::Put(put)
-            if matches!(put.value, NewValue::Typed(_) | NewValue::Replacement)
+            if matches!(put.value, NewValue::Typed(_) | NewValue::Command(_) | NewValue::Replacement)
                 && *self.unread_object.lock() == Some(put.key.token().member_range().0))
     }
 
@@ -184,7 +200,9 @@ impl InputGuard {
         result: ClientResult,
     ) -> ClientResult {
         match &result {
-            Ok(response) if started.is_write => self.record_write(connection, started, response),
+            Ok(response) if started.is_write => {
+                self.record_write(connection, started, response, &[]);
+            }
             Err(error) if error.is_timeout() || *error == RequestError::Expired => {
                 self.record_timeout(connection, started);
             }
@@ -197,7 +215,7 @@ impl InputGuard {
     fn record_timeout(&self, connection: &impl Connection, started: Started) {
         let now = connection.instant();
         // A broken link to a replica gives the same errors, but at once.
-        if now.since(started.at) < started.timeout * 3 / 4 {
+        if now.since(started.at) < started.timeout * 3 / 4 || started.is_probe {
             return;
         }
         let first_timeout_at = connection.age().on_timeout(now);
@@ -207,13 +225,27 @@ impl InputGuard {
         }
     }
 
-    fn record_write(&self, connection: &impl Connection, started: Started, response: &Response) {
+    /// Records the stamps of the written rows, except for those in `shared`, which others have written too.
+    fn record_write(
+        &self,
+        connection: &impl Connection,
+        started: Started,
+        response: &Response,
+        shared: &[Token],
+    ) {
         let now = connection.instant();
         let has_waited = connection.age().waited(now) > UNRECORDED_TIME;
         let Some(row) = started.row.filter(|_| has_waited) else { return };
         let newest_possible = cutoff(connection, now);
         if self.is_bulk_delete.load(Ordering::Relaxed) {
             return connection.age().own_writes.record_bulk_delete(newest_possible);
+        }
+        if let Response::Put(PutResponse { receipt: Some(receipt), .. }) = response {
+            let edited = receipt.head.iter().chain(&receipt.members).filter(|row| row.is_edited);
+            for row in edited.map(|row| row.key.token()).filter(|row| !shared.contains(row)) {
+                connection.age().own_writes.record(row, receipt.stamp);
+            }
+            return;
         }
         let stamp = written_stamp(response).filter(|stamp| *stamp > Stamp::default());
         let stamp = stamp.or(started.max_stamp).unwrap_or(newest_possible);
@@ -264,8 +296,11 @@ impl InputGuard {
         let started = Started::new(connection.instant(), &operation, timeout);
         self.admit(connection, &operation, started)?;
         let (key, quorum) = match &operation {
+            Operation::Put(put) if matches!(put.value, NewValue::Command(_)) => {
+                return self.write_late_command(connection, put.clone(), started).await;
+            }
             Operation::Put(put) => (&put.key, put.quorum),
-            Operation::Delete { key, quorum } => (key, *quorum),
+            Operation::Delete { key, quorum, .. } => (key, *quorum),
             Operation::Strong(request) => (&request.key, QuorumSettings::default()),
             _ => unreachable!("no other operation writes"),
         };
@@ -273,16 +308,20 @@ impl InputGuard {
         if let Some((change, floor)) = member_change(&operation)
             && change.bytes() > 0
         {
-            let head = self.read(connection, &key.head(), quorum, timeout).await?;
+            let head = self.read(connection, &key.head(), None, quorum, timeout).await?;
             // The member would bring back a collection that was deleted since the update wrote its head.
             if Head::from_state(&head.state).floor > floor {
                 return Err(RequestError::Expired);
             }
         }
-        let read = self.read(connection, key, quorum, timeout).await?;
+        let read = self.read(connection, key, None, quorum, timeout).await?;
+        self.write_checked(connection, operation, &read, self.time_left(connection, started)).await
+    }
+
+    /// The timeout of a late write after its checks.
+    fn time_left(&self, connection: &impl Connection, started: Started) -> Duration {
         let elapsed = connection.instant().since(started.at);
-        let timeout = if self.is_patient { timeout } else { timeout.saturating_sub(elapsed) };
-        self.write_checked(connection, operation, &read, timeout).await
+        if self.is_patient { started.timeout } else { started.timeout.saturating_sub(elapsed) }
     }
 
     /// Reads the row of a late write. If that fails, the write is refused.
@@ -290,11 +329,13 @@ impl InputGuard {
         &self,
         connection: &impl Connection,
         key: &ObjectKey,
+        members: Option<Arc<MemberQuery>>,
         mut quorum: QuorumSettings,
         timeout: Duration,
     ) -> Result<GetResponse, RequestError> {
         loop {
-            let get = Operation::Get { key: key.clone(), quorum, with_context: true };
+            let members = members.clone();
+            let get = Operation::Get { key: key.clone(), quorum, with_context: true, members };
             let started = Started::new(connection.instant(), &get, timeout);
             let result = connection.send(Step::Check, get, timeout).await;
             match self.finish(connection, Started { row: None, ..started }, result) {
@@ -423,7 +464,7 @@ fn pin(operation: &mut Operation, read: &GetResponse) -> bool {
     let is_strong = operation.bucket().is_strong();
     match operation {
         // A context can't record how many increments were seen.
-        Operation::Delete { key, quorum } if read.state.entries().is_empty() => {
+        Operation::Delete { key, quorum, .. } if read.state.entries().is_empty() => {
             *operation = Operation::Put(Box::new(PutRequest {
                 key: key.clone(),
                 context: read.context.clone(),
@@ -455,7 +496,7 @@ fn pin(operation: &mut Operation, read: &GetResponse) -> bool {
 fn confirmation(write: &Operation, read: &GetResponse) -> Operation {
     let (key, quorum) = match write {
         Operation::Put(put) => (&put.key, put.quorum),
-        Operation::Delete { key, quorum } => (key, *quorum),
+        Operation::Delete { key, quorum, .. } => (key, *quorum),
         _ => unreachable!("strong keys never yield"),
     };
     Operation::Put(Box::new(PutRequest {

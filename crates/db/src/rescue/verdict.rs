@@ -88,7 +88,7 @@ fn unseen_entries<'a>(
     other: &ObjectState,
 ) -> impl Iterator<Item = &'a Entry> {
     let entries = state.entries().iter();
-    entries.filter(|entry| !entry.cell.is_marker() && !other.vector().covers(entry.dot))
+    entries.filter(|entry| !entry.cell.is_delete() && !other.vector().covers(entry.dot))
 }
 
 /// Whether `state` contains a write that `other` hasn't seen, ignoring delete markers.
@@ -231,17 +231,23 @@ pub(super) fn acts_as_delete(rescued: &ObjectState, current: &ObjectState, now: 
             // Another node's value may be rescued next.
             !sets_expiry
         };
-        hides_value || was_emptied(rescued, container)
+        hides_value || theirs.is_deleted || was_emptied(rescued, container)
     };
     !theirs.has_plain_value(rescued, now) && theirs.container(now).is_some_and(removes)
 }
 
-/// Whether removed members would stay for good. The last removal clears the expiry, but a rescue applies no removals.
+/// Whether removed members would stay for good. The last removal clears the expiry, and so does an insertion after an
+/// exact delete, but a rescue applies no removals.
 fn keeps_removed_members(current: &ObjectState, merged: &ObjectState, now: WallTime) -> bool {
     let (ours, result) = (Head::from_state(current), Head::from_state(merged));
+    let is_new_delete = |entry: &Entry| {
+        matches!(entry.cell, Cell::Deleted(_)) && !current.vector().covers(entry.dot)
+    };
+    let was_recreated = result.expires_at.is_none() && merged.entries().iter().any(is_new_delete);
     ours.expires_at.is_some_and(|at| at > now)
+        && !ours.is_deleted
         && has_same_members(&ours, &result)
-        && result.container(now).is_some_and(|container| was_emptied(merged, container))
+        && result.container(now).is_some_and(|kind| was_recreated || was_emptied(merged, kind))
 }
 
 /// Whether a renewal would prolong members that have expired in the cluster, or that the node had removed.
@@ -266,7 +272,8 @@ pub(super) fn prolongs_dead_members(
 pub(super) fn removes_value(current: &ObjectState, merged: &ObjectState, now: WallTime) -> bool {
     let (ours, result) = (Head::from_state(current), Head::from_state(merged));
     let is_kept = |sibling: &Sibling| {
-        result.independent_siblings(merged).any(|other| other.dot == sibling.dot)
+        let mut others = result.independent_siblings(merged);
+        others.any(|other| other.dot == sibling.dot && other.live(now).is_some())
     };
     let mut values = ours.independent_siblings(current).filter(|value| value.live(now).is_some());
     let is_scalar = ours.live(now).is_some() && ours.container(now).is_none();

@@ -19,7 +19,7 @@ use stator_core::protocol::members::{
 };
 use stator_core::protocol::request::ListPosition;
 use stator_core::token::Token;
-use stator_core::types::{Positions, Score, ScoreRange};
+use stator_core::types::{MAX_SMALL_MEMBERS, Positions, Score, ScoreRange};
 
 use self::window::Divergence;
 use super::{BATCH_SIZE, Selection, TypedObject};
@@ -40,7 +40,7 @@ impl TypedObject<'_> {
         selection: Option<(&ScoreRange, Positions)>,
     ) -> Result<Option<Selection>, Error> {
         let view = self.db.node.view();
-        if !view.all_support(Feature::MemberIndexes) {
+        if !view.all_support(Feature::MemberIndexes) || self.reply.members.is_some() {
             return Ok(None);
         }
         let has_positions = view.all_support(Feature::RankPositions);
@@ -59,6 +59,14 @@ impl TypedObject<'_> {
             };
             let Some((first, others)) = self.fetch_index_pages(&query).await? else { break };
             let Some(divergence) = find_divergence(&first, &others) else { continue };
+            // The members that differ are read later, when another command may have changed them.
+            if !divergence.is_empty()
+                && window::merged_count(&first, &Divergence::new()) <= MAX_SMALL_MEMBERS
+                && let Some(whole) = self.reread_whole().await?
+                && whole.head.container(self.db.now()) == Some(container)
+            {
+                return whole.select_from_snapshot(selection).await.map(Some);
+            }
             let Some(divergence) = self.read_merged(container, divergence).await? else { break };
             let Some((_, positions)) = selection else {
                 let count = window::merged_count(&first, &divergence);
@@ -71,6 +79,18 @@ impl TypedObject<'_> {
             }
         }
         Ok(None)
+    }
+
+    /// Answers a query from the members that were read with the head.
+    async fn select_from_snapshot(
+        &self,
+        selection: Option<(&ScoreRange, Positions)>,
+    ) -> Result<Selection, Error> {
+        if let Some((range, positions)) = selection {
+            return Box::pin(self.scan_by_score(range, positions)).await;
+        }
+        let count = Box::pin(self.count_once(usize::MAX)).await?.unwrap_or(0);
+        Ok(Selection { count, ..Selection::default() })
     }
 
     /// Queries the replicas' indexes, retrying while they are being built. Returns the first replica's page

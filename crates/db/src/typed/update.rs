@@ -1,33 +1,35 @@
 //! Updates the rows of a typed object.
 //!
 //! ```text
-//! a counter:     get the head -> put the head
-//! some members:  get the head and those members -> put the head -> put those members [-> confirm the head]
+//! a routine addition:  one command, for which the minting replica reads
+//! any other update:    get the head with the named members -> check them -> one command
 //! ```
 //!
-//! The put carries the state that was read, so the minting replica learns of any type, expiry or delete that
+//! The write carries the state that was read, so the minting replica learns of any type, expiry or delete that
 //! it missed. Without a read quorum, an add-only update is written blind, as if it were concurrent with all
 //! others.
+
+mod row_by_row;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use stator_core::feature::{DataFormat, Feature};
 use stator_core::object::context::SealedContext;
-use stator_core::object::{Amount, Cell, Container, Entry, ObjectKey, ObjectState};
+use stator_core::object::{Amount, Cell, Container, ObjectKey, ObjectState};
 use stator_core::protocol::request::{
-    GetResponse, NewValue, Outcome, Precedence, PutResponse, RequestError,
+    GetResponse, NewValue, Precedence, PutResponse, RequestError,
 };
 use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
 use stator_core::time::{Stamp, WallTime};
 use stator_core::types::{
-    Change, Document, Edit, Head, Kind, Score, Seen, TypeError, Update, check_tallies, member_rank,
-    member_value, rank_to_confirm, was_confirmed, was_emptied,
+    Basis, Change, Command, Document, Edit, Head, Kind, Score, Seen, TypeError, Update,
+    check_tallies, member_value, was_confirmed, was_emptied,
 };
 
-use super::{BATCH_SIZE, MAX_ATTEMPTS, ROW_STEPS, TypedObject, read_rows};
+use super::command::{self, CommandWriter, fits_one_command};
+use super::{MAX_ATTEMPTS, TypedObject, read_rows, replace};
 use crate::{Db, Error, Expiry, MEMBER_BYTES};
 
 /// The result of an update. For a set or map, `before` and `after` contain only the members that the update
@@ -63,9 +65,20 @@ pub(crate) async fn update(
         Update::Set(document) => document.is_empty(),
         _ => false,
     };
+    if db.has_commands() {
+        let outcome = match update {
+            Update::Set(document) if document.kind().container().is_some() => {
+                Box::pin(replace::replace(db, key, document, expires_at)).await?
+            }
+            _ => updater.add_unread().await?,
+        };
+        if let Some(outcome) = outcome {
+            return Ok(outcome);
+        }
+    }
     match update.kind().container().filter(|_| !is_clear) {
-        Some(container) => retry(|| updater.update_members(container)).await,
-        None => retry(|| updater.update_head(is_clear)).await,
+        Some(container) => Box::pin(retry(|| updater.update_members(container))).await,
+        None => Box::pin(retry(|| updater.update_head(is_clear))).await,
     }
 }
 
@@ -98,7 +111,7 @@ pub(crate) async fn trim(
 }
 
 /// Checks each member against the limits of a row. Returns the size of the values that the update writes.
-fn check_members(db: &Db<'_>, key: &ObjectKey, update: &Update) -> Result<usize, Error> {
+pub(super) fn check_members(db: &Db<'_>, key: &ObjectKey, update: &Update) -> Result<usize, Error> {
     let check = |name| {
         let change = row_change(update, &name);
         change.check()?;
@@ -107,7 +120,7 @@ fn check_members(db: &Db<'_>, key: &ObjectKey, update: &Update) -> Result<usize,
     member_names(update).into_iter().map(check).sum()
 }
 
-fn row_bytes(container: Container, names: &[Bytes], value_bytes: usize) -> usize {
+pub(super) fn row_bytes(container: Container, names: &[Bytes], value_bytes: usize) -> usize {
     if container == Container::Set { 0 } else { names.len() * (MEMBER_BYTES / 2) + value_bytes }
 }
 
@@ -177,7 +190,71 @@ struct Updater<'a> {
     trimmed: Option<&'a ScoreBounds>,
 }
 
+/// An update of members whose rows were read and checked.
+struct CheckedUpdate<'a> {
+    object: TypedObject<'a>,
+    container: Container,
+    update: &'a Update,
+    names: Vec<Bytes>,
+    /// The row of each name. Empty if they were not read.
+    rows: Vec<Seen>,
+    before: Option<Document>,
+    /// The head's change, if the update adds data.
+    head: Option<Change>,
+}
+
 impl<'a> Updater<'a> {
+    /// Writes a routine addition in one step. Returns `None` if the update needs this node's checks; nothing was written
+    /// then.
+    async fn add_unread(&self) -> Result<Option<UpdateOutcome>, Error> {
+        if !is_routine(self.update) {
+            return Ok(None);
+        }
+        let is_sloppy = self.db.is_sloppy(self.key.bucket());
+        let basis = if is_sloppy { Basis::UnreadOrBlind } else { Basis::Unread };
+        let result = match self.update.kind().container() {
+            None => self.add_unread_to_head(basis).await.map(Some),
+            Some(container) => self.add_unread_members(container, basis).await,
+        };
+        match result {
+            // For example, a collection of another type may be empty.
+            Err(Error::Request(RequestError::Type(_) | RequestError::LaterRound(_))) => Ok(None),
+            result => result,
+        }
+    }
+
+    async fn add_unread_to_head(&self, basis: Basis) -> Result<UpdateOutcome, Error> {
+        let mut change = Change { expires_at: self.expires_at, ..Change::default() };
+        change.push(None, self.update);
+        let command = Command { head: Some(change), basis, ..Command::default() };
+        let (ack, receipt) = command::send(self.db, self.key, None, command).await?;
+        let head = receipt.head.as_ref().ok_or(Error::UnexpectedResponse)?;
+        let now = self.db.now();
+        let value = |row| Head::from_state(row).live(now).cloned();
+        Ok(UpdateOutcome { before: value(&head.before), after: value(&head.after), ack: Some(ack) })
+    }
+
+    async fn add_unread_members(
+        &self,
+        container: Container,
+        basis: Basis,
+    ) -> Result<Option<UpdateOutcome>, Error> {
+        let names = member_names(self.update);
+        let value_bytes = check_members(self.db, self.key, self.update)?;
+        if !fits_one_command(&names, value_bytes) || self.may_need_expiry() {
+            return Ok(None);
+        }
+        self.db.budget.reserve(row_bytes(container, &names, value_bytes)).await?;
+        let edits = vec![Edit::Write(None, Cell::Head(container))];
+        let head = Change { keeps_rank: true, edits, ..Change::default() };
+        let mut writer = CommandWriter::new(self.db, self.key, container, Some(head));
+        writer.basis = basis;
+        let row =
+            |name: &Bytes| (self.key.member_key(container, name), row_change(self.update, name));
+        writer.write_whole(names.iter().map(row).collect()).await?;
+        Ok(Some(writer.into_outcome()))
+    }
+
     async fn update_head(&self, is_clear: bool) -> Result<UpdateOutcome, Error> {
         let (object, _) = self.read(Container::Map, &[]).await?;
         let mut change = self.head_change(&object);
@@ -188,6 +265,12 @@ impl<'a> Updater<'a> {
             }
             change.edits.push(Edit::Clear(None));
             before = None;
+        } else if let Some(found) = before.as_ref().filter(|_| object.head.is_deleted)
+            && !matches!(self.update, Update::Set(_))
+        {
+            // The delete has missed some members. The minting replica would take the collection for empty.
+            let found = Some(found.kind());
+            return Err(TypeError::WrongType { found, asked: self.update.kind() }.into());
         }
         if is_clear {
             change.edits.push(Edit::Clear(None));
@@ -223,68 +306,28 @@ impl<'a> Updater<'a> {
         update.apply(before.clone())?;
         if let Some(since) = update.tally_since() {
             for (index, name) in names.iter().enumerate() {
-                let seen = Some(rows.get(index).map_or_else(Seen::default, GetResponse::seen));
+                let seen = Some(rows.get(index).cloned().unwrap_or_default());
                 self.check_tallies(&Change { seen, ..row_change(update, name) }, since)?;
             }
         }
-        let mut outcome = UpdateOutcome { before, after: None, ack: None };
-        let mut head_stamps = (object.head.floor, Stamp::default());
-        let (mut unconfirmed_head, mut has_changed) = (None, false);
-        if is_replace {
-            check_replicas(&object).await?;
+        if !adds_data && before.is_none() {
+            return Ok(UpdateOutcome::default());
         }
-        if adds_data {
-            let mut change = self.collection_head_change(&object, container);
-            let keeps_rank = change.keeps_rank;
-            let resets_expiry = keeps_rank
-                && outcome.before.is_none()
-                && self.refills_with_new_expiry(&object, container).await;
-            if resets_expiry {
-                change.edits.insert(0, Edit::Write(None, Cell::Expiry(self.expires_at)));
-            }
-            let ack = put(self.db, self.key.clone(), change).await?;
-            let state = written_row(&ack);
-            head_stamps = (Head::from_state(&state).floor, state.newest_stamp());
-            // A higher floor shows that the write has removed a value, such as an expired one. A new expiry also
-            // applies to the members of other updates.
-            let sets_expiry = |entry: &Entry| {
-                matches!(entry.cell, Cell::Expiry(_)) && entry.stamp == head_stamps.1
-            };
-            has_changed = is_replace
-                || resets_expiry
-                || !keeps_rank
-                || head_stamps.0 > object.head.floor
-                || state.entries().iter().any(sets_expiry);
-            unconfirmed_head = keeps_rank.then_some(state);
-            outcome.ack = Some(ack);
-        } else if outcome.before.is_none() {
-            return Ok(outcome);
+        let mut head = adds_data.then(|| self.collection_head_change(&object, container));
+        if let Some(head) = head.as_mut().filter(|head| head.keeps_rank && before.is_none())
+            && self.refills_with_new_expiry(&object, container).await
+        {
+            head.edits.insert(0, Edit::Write(None, Cell::Expiry(self.expires_at)));
         }
-        let change_at = |index: usize| {
-            let empty_seen = || Seen { generation: object.reply.generation, ..Seen::default() };
-            let (name, seen) =
-                (&names[index], rows.get(index).map_or_else(empty_seen, GetResponse::seen));
-            let change = match self.trimmed {
-                Some(bounds) => self.trim_change(&bounds[name], &seen.state, head_stamps.0),
-                None => row_change(update, name),
-            };
-            (name.clone(), Change { seen: Some(seen), head_stamps: Some(head_stamps), ..change })
+        let checked = CheckedUpdate { object, container, update, names, rows, before, head };
+        // Only the old path gets here with a replacement, if the format has risen meanwhile.
+        let outcome = if self.db.has_commands() && !is_replace {
+            self.write_command(&checked).await?
+        } else {
+            self.write_row_by_row(&checked).await?
         };
-        let (mut after, mut rank) = (Document::empty(container), Stamp::default());
-        let on_ack = |name: &Bytes, reply: PutResponse| {
-            let row = written_row(&reply);
-            if let Some(value) = member_value(&row, head_stamps.0) {
-                after.insert(name.clone(), value);
-                rank = rank.max(member_rank(&row));
-            }
-            outcome.ack.get_or_insert(reply);
-        };
-        self.put_members(container, (0..names.len()).map(change_at), has_changed, on_ack).await?;
-        if let Some(head) = unconfirmed_head {
-            let seen = Seen { state: head, ..object.reply.seen() };
-            self.confirm_head(seen, container, rank).await.map_err(Error::after_write)?;
-        }
-        if after.is_empty()
+        let object = checked.object;
+        if outcome.after.is_none()
             && object.head.expires_at.is_some()
             && object.is_empty_collection().await.map_err(Error::after_write)?
         {
@@ -296,14 +339,38 @@ impl<'a> Updater<'a> {
                 Err(error) => return Err(error.after_write()),
             }
         }
-        Ok(UpdateOutcome { after: Some(after).filter(|after| !after.is_empty()), ..outcome })
+        Ok(outcome)
+    }
+
+    async fn write_command(&self, checked: &CheckedUpdate<'_>) -> Result<UpdateOutcome, Error> {
+        let CheckedUpdate { object, container, names, head, .. } = checked;
+        let mut writer = CommandWriter::new(self.db, self.key, *container, head.clone());
+        writer.floor = object.head.floor;
+        let row = |index: usize| {
+            let change = self.member_change(checked, index, object.head.floor);
+            (self.key.member_key(*container, &names[index]), change)
+        };
+        writer.write_in_parts((0..names.len()).map(row)).await?;
+        Ok(writer.into_outcome())
+    }
+
+    /// The change to the member with this index, without its [`Change::head_stamps`].
+    fn member_change(&self, checked: &CheckedUpdate<'_>, index: usize, floor: Stamp) -> Change {
+        let name = &checked.names[index];
+        let unread = || Seen { generation: checked.object.reply.generation, ..Seen::default() };
+        let seen = checked.rows.get(index).cloned().unwrap_or_else(unread);
+        let change = match self.trimmed {
+            Some(bounds) => self.trim_change(&bounds[name], &seen.state, floor),
+            None => row_change(checked.update, name),
+        };
+        Change { seen: Some(seen), ..change }
     }
 
     async fn read(
         &self,
         container: Container,
         names: &[Bytes],
-    ) -> Result<(TypedObject<'a>, Vec<GetResponse>), Error> {
+    ) -> Result<(TypedObject<'a>, Vec<Seen>), Error> {
         read_or_assume_unwritten(self.db, self.key, container, names, is_add_only(self.update))
             .await
     }
@@ -328,13 +395,21 @@ impl<'a> Updater<'a> {
     /// except in older releases.
     async fn reset_expiry(&self, object: &TypedObject<'_>) -> Result<PutResponse, Error> {
         if !self.db.has_format(DataFormat::SECOND) {
-            let bucket_expiry = self.db.expires_at(self.key.bucket(), Expiry::Default);
-            return self.db.renew_typed(self.key, bucket_expiry).await;
+            return self.db.renew_typed(self.key, self.bucket_expiry()).await;
         }
         let edits = vec![Edit::Write(None, Cell::Expiry(None))];
         let change = Change { edits, keeps_rank: true, ..self.head_change(object) };
         let reply = put(self.db, self.key.clone(), change.clone()).await;
         self.retry_if_refused(self.key, &change, reply).await
+    }
+
+    /// Whether an insertion may have to give an emptied collection a new expiry.
+    fn may_need_expiry(&self) -> bool {
+        self.expires_at.is_some() || self.bucket_expiry().is_some()
+    }
+
+    fn bucket_expiry(&self) -> Option<WallTime> {
+        self.db.expires_at(self.key.bucket(), Expiry::Default)
     }
 
     /// Whether the insertion refills an emptied collection of its own type, and needs another expiry than that has. Without
@@ -344,9 +419,8 @@ impl<'a> Updater<'a> {
         object: &TypedObject<'_>,
         container: Container,
     ) -> bool {
-        let bucket_expiry = self.db.expires_at(self.key.bucket(), Expiry::Default);
         let may_need_expiry = !matches!(self.update, Update::Set(_))
-            && self.expires_at.or(bucket_expiry).is_some()
+            && self.may_need_expiry()
             && self.expires_at != object.head.expires_at
             && object.head.container(self.db.now()) == Some(container)
             // The members of a new collection, such as a replacement, may still be in flight.
@@ -366,7 +440,8 @@ impl<'a> Updater<'a> {
             ..self.db.quorum
         };
         // But in a bucket with a time to live, that member's writer wanted an expiry too.
-        let expects_expiry = bucket_expiry.is_some() && was_emptied(&object.reply.state, container);
+        let expects_expiry =
+            self.bucket_expiry().is_some() && was_emptied(&object.reply.state, container);
         is_empty(self.db.quorum).await && (expects_expiry || is_empty(all).await)
     }
 
@@ -395,61 +470,6 @@ impl<'a> Updater<'a> {
         change
     }
 
-    /// Confirms the head if it needs that, once the members are written.
-    async fn confirm_head(
-        &self,
-        head: Seen,
-        container: Container,
-        member_rank: Stamp,
-    ) -> Result<(), Error> {
-        let Some(rank) = rank_to_confirm(&head.state, container, member_rank) else {
-            return Ok(());
-        };
-        let edits = vec![Edit::ConfirmHead(container, rank)];
-        let change = Change { seen: Some(head), edits, ..Change::default() };
-        let reply = put(self.db, self.key.clone(), change.clone()).await;
-        self.retry_if_refused(self.key, &change, reply).await.map(drop)
-    }
-
-    /// Writes the member rows and passes each acknowledgement to `on_ack`. A failure counts as refused only
-    /// if nothing visible has changed. `has_changed` says whether an earlier step changed something.
-    async fn put_members(
-        &self,
-        container: Container,
-        mut rows: impl Iterator<Item = (Bytes, Change)>,
-        mut has_changed: bool,
-        mut on_ack: impl FnMut(&Bytes, PutResponse),
-    ) -> Result<(), Error> {
-        loop {
-            let with_key = |(name, change): (Bytes, _)| {
-                (name.clone(), self.key.member_key(container, &name), change)
-            };
-            let batch: Vec<_> = rows.by_ref().take(BATCH_SIZE).map(with_key).collect();
-            if batch.is_empty() {
-                return Ok(());
-            }
-            self.db.budget.spend(batch.len() * (ROW_STEPS + self.key.key().as_bytes().len())).await;
-            let puts =
-                batch.iter().map(|(_, key, change)| put(self.db, key.clone(), change.clone()));
-            let mut failure = None;
-            for ((name, key, change), reply) in batch.iter().zip(join_all(puts).await) {
-                match self.retry_if_refused(key, change, reply).await {
-                    Ok(reply) => {
-                        has_changed = true;
-                        on_ack(name, reply);
-                    }
-                    Err(error) => {
-                        has_changed |= error.outcome() == Outcome::Indeterminate;
-                        failure = Some(error);
-                    }
-                }
-            }
-            if let Some(error) = failure {
-                return Err(if has_changed { error.after_write() } else { error });
-            }
-        }
-    }
-
     /// Rereads a row and repeats its write once, if `reply` is a refusal that may pass.
     async fn retry_if_refused(
         &self,
@@ -476,7 +496,7 @@ async fn read_or_assume_unwritten<'a>(
     container: Container,
     names: &[Bytes],
     allows_blind: bool,
-) -> Result<(TypedObject<'a>, Vec<GetResponse>), Error> {
+) -> Result<(TypedObject<'a>, Vec<Seen>), Error> {
     let may_be_blind = allows_blind && db.is_sloppy(key.bucket());
     let reader = if may_be_blind { db.first_attempt() } else { db.clone() };
     let (head, rows) = match read_rows(&reader, key, container, names).await {
@@ -509,6 +529,22 @@ fn is_add_only(update: &Update) -> bool {
     }
 }
 
+/// Whether an update only adds, and needs no check that the minting replica doesn't make: it has no tally, and no
+/// nested set or map.
+fn is_routine(update: &Update) -> bool {
+    let is_routine_field = |field: &Option<Update>| {
+        matches!(field, Some(Update::Set(Document::Register(_)) | Update::Add { .. }))
+    };
+    match update {
+        Update::Add { .. } | Update::Min(_) | Update::Max(_) | Update::Observe(_) => true,
+        Update::Members(members) => !members.is_empty() && is_add_only(update),
+        Update::Fields(fields) | Update::Scores(fields) => {
+            !fields.is_empty() && fields.values().all(is_routine_field)
+        }
+        Update::Tally(_) | Update::Set(_) => false,
+    }
+}
+
 pub(crate) fn put(
     db: &Db<'_>,
     key: ObjectKey,
@@ -533,7 +569,7 @@ pub(crate) async fn retry<T, F: Future<Output = Result<T, Error>>>(
 }
 
 /// The names of the members that an update touches.
-fn member_names(update: &Update) -> Vec<Bytes> {
+pub(super) fn member_names(update: &Update) -> Vec<Bytes> {
     match update {
         Update::Members(members) => members.keys().cloned().collect(),
         Update::Fields(fields) | Update::Scores(fields) => fields.keys().cloned().collect(),
@@ -543,7 +579,7 @@ fn member_names(update: &Update) -> Vec<Bytes> {
 
 /// Builds the change for one member's row. Called lazily, since all changes together would need far more
 /// memory than the update.
-fn row_change(update: &Update, name: &Bytes) -> Change {
+pub(super) fn row_change(update: &Update, name: &Bytes) -> Change {
     let mut change = Change::default();
     match update {
         Update::Members(members) if members.get(name) == Some(&true) => {

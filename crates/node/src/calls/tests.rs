@@ -7,8 +7,12 @@ use super::*;
 use crate::me::tests::key;
 
 fn submit(calls: &Calls, seconds: u64) -> Result<Call<'_>, RequestError> {
-    let get =
-        Operation::Get { key: key("k"), quorum: QuorumSettings::default(), with_context: true };
+    let get = Operation::Get {
+        key: key("k"),
+        quorum: QuorumSettings::default(),
+        with_context: true,
+        members: None,
+    };
     let origin = Origin { user: UserId::default(), class: Class::Interactive };
     calls.submit(get, origin, Instant::default(), Duration::from_secs(seconds))
 }

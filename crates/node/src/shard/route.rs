@@ -55,7 +55,14 @@ mod tests {
             let partition = ring.partition_of(key.token());
             let request = RequestId::new(0, 1);
             let (epoch, round) = (Epoch::settled(RingVersion(1)), CollectRound::default());
-            let read = ShardMessage::Read { request, epoch, round, key, kind: ReadKind::State };
+            let read = ShardMessage::Read {
+                request,
+                epoch,
+                round,
+                key,
+                kind: ReadKind::State,
+                members: None,
+            };
             let expected = RouteTarget::Shard(ShardIndex((partition.get() % 3) as u8));
             assert_eq!(resolve_route(read.route(), Some(&ring), 3), expected);
             assert_eq!(resolve_route(read.route(), None, 3), RouteTarget::Any);

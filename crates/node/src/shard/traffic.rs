@@ -44,6 +44,7 @@ mod tests {
     use stator_core::protocol::message::{
         AckMode, Completeness, ExchangeRequest, ExchangeResponse, RequestId,
     };
+    use stator_core::protocol::snapshot::MoreRows;
     use stator_core::ring::RingVersion;
     use stator_core::ring::transfer::Epoch;
     use stator_core::token::Partition;
@@ -57,6 +58,7 @@ mod tests {
             key: key("k"),
             state: EncodedState::from_state(&ObjectState::default()),
             acks: AckMode::Durable,
+            more_rows: MoreRows::NONE,
         }
     }
 

@@ -6,7 +6,12 @@ use super::*;
 use crate::me::tests::key;
 
 fn get(name: &str) -> Operation {
-    Operation::Get { key: key(name), quorum: QuorumSettings::default(), with_context: true }
+    Operation::Get {
+        key: key(name),
+        quorum: QuorumSettings::default(),
+        with_context: true,
+        members: None,
+    }
 }
 
 fn put(name: &str, value: &'static [u8]) -> Operation {
@@ -30,6 +35,7 @@ fn put_response() -> Response {
         replicas,
         versions: None,
         row: None,
+        receipt: None,
     })
 }
 

@@ -249,8 +249,10 @@ impl ShardTracer {
                 self.end_replica_span(to, *request, refusal);
             }
             ShardMessage::ReadResponse { request, response, .. } => {
-                let is_readable =
-                    matches!(response, ReadResponse::State(_) | ReadResponse::Digest(_));
+                let is_readable = matches!(
+                    response,
+                    ReadResponse::State(_) | ReadResponse::Snapshot(_) | ReadResponse::Digest(_)
+                );
                 let refusal =
                     (!is_readable).then(|| "the replica can't serve this read".to_owned());
                 self.end_replica_span(to, *request, refusal);

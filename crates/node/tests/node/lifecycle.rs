@@ -140,7 +140,7 @@ async fn write_to_hung_shard_is_indeterminate() {
             work: Work::Write(write),
             context: None,
         })),
-        Operation::Delete { key: key("cart"), quorum: QuorumSettings::default() },
+        Operation::Delete { key: key("cart"), quorum: QuorumSettings::default(), is_bulk: false },
     ] {
         let origin = Origin { user: UserId::default(), class: Class::Continuation };
         let reply = handle.request_from(origin, operation.clone(), Duration::from_millis(1)).await;

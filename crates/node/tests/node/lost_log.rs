@@ -173,7 +173,11 @@ async fn lost_old_segment_affects_only_its_values() {
     }
     put(&handle, "replaced", b"new").await.expect("acknowledged");
     assert_eq!(values(&handle, "replaced").await, [b"new"]);
-    let delete = Operation::Delete { key: key("deleted"), quorum: QuorumSettings::default() };
+    let delete = Operation::Delete {
+        key: key("deleted"),
+        quorum: QuorumSettings::default(),
+        is_bulk: false,
+    };
     handle.request(delete, TIMEOUT).await.expect("acknowledged");
     assert!(values(&handle, "deleted").await.is_empty());
     assert_lost(write_strong(&handle, Condition::absent(), "second holder").await);

@@ -199,8 +199,12 @@ pub(crate) async fn put_with(
 }
 
 pub(crate) async fn get(node: &NodeHandle, name: &str) -> Result<GetResponse, RequestError> {
-    let operation =
-        Operation::Get { key: key(name), quorum: QuorumSettings::default(), with_context: true };
+    let operation = Operation::Get {
+        key: key(name),
+        quorum: QuorumSettings::default(),
+        with_context: true,
+        members: None,
+    };
     match node.request(operation, TIMEOUT).await? {
         Response::Get(reply) => Ok(*reply),
         other => panic!("a get was answered with {other:?}"),

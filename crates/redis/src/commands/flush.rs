@@ -5,7 +5,6 @@ use std::ops::Range;
 
 use futures_util::{FutureExt, StreamExt, stream};
 use stator_core::access::Permission;
-use stator_core::protocol::request::ListEntry;
 use stator_db::{BulkDelete, Scan};
 
 use super::multi_key::count_changed;
@@ -77,7 +76,7 @@ async fn flush_database(
             let (entries, skipped): (Vec<_>, Vec<_>) =
                 page.entries.into_iter().partition(|entry| is_live(entry, now));
             call.db.confirm_skipped(&skipped).await?;
-            let delete = |entry| delete_unless_newer(call, entry, deletion);
+            let delete = |entry| async move { Ok(deletion.delete(call.db, entry).await?) };
             let outcomes: Vec<_> =
                 stream::iter(entries).map(delete).buffered(CONCURRENT_KEYS).collect().await;
             deleted += outcomes.iter().filter(|outcome| matches!(outcome, Ok(true))).count();
@@ -87,17 +86,4 @@ async fn flush_database(
     };
     let outcome = outcome.await;
     (deleted, outcome)
-}
-
-/// Deletes a listed key, and returns whether it was deleted.
-async fn delete_unless_newer(
-    call: Call<'_>,
-    entry: ListEntry,
-    deletion: BulkDelete,
-) -> Result<bool, Failure> {
-    if deletion.spares(call.db, &entry).await? {
-        return Ok(false);
-    }
-    call.db.delete(entry.key, None).await?;
-    Ok(true)
 }

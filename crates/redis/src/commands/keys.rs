@@ -95,7 +95,7 @@ async fn rename(call: Call<'_>) -> CommandResult {
 async fn copy_and_remove(call: Call<'_>, is_copied: &mut bool) -> CommandResult {
     let to = call.client.key(call.arg(2))?;
     loop {
-        let source = call.find(call.arg(1)).await?;
+        let mut source = call.find(call.arg(1)).await?;
         if source.value.is_none() {
             return if *is_copied { Ok(Reply::OK) } else { Err(Failure::err("no such key")) };
         }
@@ -105,7 +105,7 @@ async fn copy_and_remove(call: Call<'_>, is_copied: &mut bool) -> CommandResult 
         }
         // Retry if the copy finds no value, because another client replaced or deleted the members
         // concurrently.
-        if call.db.copy(&from, &source, to.clone()).await? {
+        if call.db.copy(&from, &mut source, to.clone()).await? {
             *is_copied = true;
             match call.db.remove_observed(from, source).await {
                 Ok(()) => return Ok(Reply::OK),

@@ -51,8 +51,11 @@ fn required_permissions(operation: &Operation) -> &'static [Permission] {
             NewValue::Typed(change) if change.is_delete_seen() => {
                 &[Permission::Read, Permission::Delete]
             }
+            NewValue::Command(command) if command.is_delete => {
+                &[Permission::Read, Permission::Delete]
+            }
             // A typed update also needs read permission, because the response contains the value.
-            NewValue::Typed(_) => &[Permission::Read, Permission::Write],
+            NewValue::Typed(_) | NewValue::Command(_) => &[Permission::Read, Permission::Write],
         },
         Operation::Delete { .. } => &[Permission::Delete],
         Operation::List(_) | Operation::Keys(_) => &[Permission::List],

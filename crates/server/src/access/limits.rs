@@ -217,7 +217,9 @@ impl Connection for Admission {
 /// yields `Some(0)`, since its key still takes up space.
 fn stored_bytes(operation: &Operation) -> Option<u64> {
     match operation {
-        Operation::Put(put) => put.value.needs_space().then(|| put.value.bytes() as u64),
+        Operation::Put(put) => {
+            put.value.needs_space().then(|| put.value.largest_value_bytes() as u64)
+        }
         Operation::Strong(request) if let Work::Write(write) = &request.work => {
             Some(write.change.bytes()).filter(|bytes| {
                 *bytes > 0 || matches!(write.change, Change::Put(_) | Change::Add { .. })

@@ -281,6 +281,7 @@ pub(crate) fn default_response(operation: &Operation) -> Response {
             replicas: ReplicaCounts { durable: 0, ..counts },
             round: stator_core::protocol::collect::CollectRound(0),
             generation: None,
+            members: None,
         })),
         Operation::Keys(_) => Response::Keys(Box::default()),
         Operation::Changes(_) => Response::Changes(Box::default()),
@@ -290,6 +291,7 @@ pub(crate) fn default_response(operation: &Operation) -> Response {
             replicas: counts,
             versions: None,
             row: None,
+            receipt: None,
         }),
     }
 }
@@ -308,6 +310,7 @@ pub(crate) fn get_response(state: ObjectState) -> GetResponse {
         },
         round: stator_core::protocol::collect::CollectRound(0),
         generation: None,
+        members: None,
     }
 }
 

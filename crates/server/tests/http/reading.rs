@@ -36,7 +36,7 @@ async fn single_value_is_returned_verbatim() {
     assert_eq!(response.header("cache-control"), Some("no-cache"));
     assert_eq!(response.header("content-security-policy"), Some("sandbox"));
     let operations = fake.operations();
-    let [Operation::Get { key: requested_key, quorum, with_context: true }] = &operations[..]
+    let [Operation::Get { key: requested_key, quorum, with_context: true, .. }] = &operations[..]
     else {
         panic!("{operations:?}")
     };

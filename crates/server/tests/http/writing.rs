@@ -169,7 +169,7 @@ async fn delete_uses_context_or_reads_first() {
     let expected = "acked=3; primaries=2; fallbacks=1; durable=3";
     assert_eq!(response.header("stator-replicas"), Some(expected));
     let operations = fake.operations();
-    let [Operation::Delete { key: deleted_key, quorum }] = &operations[..] else {
+    let [Operation::Delete { key: deleted_key, quorum, .. }] = &operations[..] else {
         panic!("{operations:?}")
     };
     assert_eq!((deleted_key, quorum.r), (&key("b", b"k"), Some(Level::Count(1))));

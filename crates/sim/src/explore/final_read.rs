@@ -34,7 +34,7 @@ impl Cluster {
         let key = self.config.layout.keys[0].clone();
         let call = CallId(self.history.calls.len() as u64);
         let start = self.call_start(usize::MAX, COORDINATOR);
-        let operation = Operation::Get { key, quorum, with_context: true };
+        let operation = Operation::Get { key, quorum, with_context: true, members: None };
         self.log(|| format!("at the end n{} reads from all replicas", COORDINATOR + 1));
         self.record_call(start, &operation, &Seen::default());
         self.history_mut().final_reads.push(call);

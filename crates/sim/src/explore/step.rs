@@ -148,8 +148,8 @@ impl Cluster {
         let quorum = self.config.scenario.quorum;
         let key = self.config.layout.keys[KEY].clone();
         let operation = match step {
-            Step::Get(_) => Operation::Get { key, quorum, with_context: true },
-            Step::Delete(_) => Operation::Delete { key, quorum },
+            Step::Get(_) => Operation::Get { key, quorum, with_context: true, members: None },
+            Step::Delete(_) => Operation::Delete { key, quorum, is_bulk: false },
             Step::BlindPut(_) | Step::Overwrite(_) => Operation::Put(Box::new(PutRequest {
                 key,
                 context: saved.as_ref().map(|saved| saved.context.clone()),

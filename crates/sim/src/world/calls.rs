@@ -100,7 +100,7 @@ impl World {
             if quorum.r.or(properties.mutable.quorum.r) == Some(Level::Quorum) {
                 self.majority_calls.insert(call);
             }
-            return (call, Operation::Get { key, quorum, with_context: true });
+            return (call, Operation::Get { key, quorum, with_context: true, members: None });
         }
         let write = properties.write_quorum(replicas, &quorum).expect("clients use valid quorums");
         let regions =
@@ -131,7 +131,9 @@ impl World {
         let value = match kind {
             WriteKind::Value(len) => payload(call, len),
             WriteKind::Tombstone => Content::Tombstone.into(),
-            WriteKind::BlindDelete => return (call, Operation::Delete { key, quorum }),
+            WriteKind::BlindDelete => {
+                return (call, Operation::Delete { key, quorum, is_bulk: false });
+            }
         };
         (
             call,

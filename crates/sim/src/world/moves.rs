@@ -191,7 +191,9 @@ fn check_response(view: &View, request: &ShardMessage, effects: &[Effect]) -> Op
         matches!(
             response,
             ShardMessage::ReadResponse {
-                response: ReadResponse::State(_) | ReadResponse::Digest(_),
+                response: ReadResponse::State(_)
+                    | ReadResponse::Snapshot(_)
+                    | ReadResponse::Digest(_),
                 ..
             }
         )

@@ -85,6 +85,8 @@ pub struct RunStats {
     /// Nodes that crashed just after they were asked for a conversion.
     pub leaders_killed: u64,
     pub sessions_checked: u64,
+    /// Shared collections whose ledger was checked.
+    pub episodes_checked: u64,
     pub nodes_upgraded: u64,
     /// Shard messages that were checked for compatibility with a receiver on an older release.
     pub frames_to_old_nodes: u64,

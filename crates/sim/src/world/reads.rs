@@ -22,12 +22,15 @@ pub(super) enum AllowedRead {
     Unknown(&'static str),
     /// Exactly this state, or "unknown".
     Exactly(Option<ObjectDigest>),
+    /// Any snapshot. The clients of collections check those.
+    Snapshot,
 }
 
 impl World {
     /// Determines the allowed read response, before the step runs.
     pub(super) fn allowed_read(&self, process: Process, shard: u8, input: &Input) -> AllowedRead {
-        let Input::Peer { message: ShardMessage::Read { key, kind, .. }, .. } = input else {
+        let Input::Peer { message: ShardMessage::Read { key, kind, members, .. }, .. } = input
+        else {
             return AllowedRead::NotARead;
         };
         let node = process.node;
@@ -39,6 +42,9 @@ impl World {
         if !is_owner {
             let owners =
                 if self.is_elastic() { self.layout.nodes.clone() } else { self.owners_of(key) };
+            if members.is_some() {
+                return AllowedRead::Snapshot;
+            }
             let hints = owners.iter().filter_map(|&owner| latest_hint(disk, key, owner));
             let merged = hints.filter_map(|state| state.decode().ok()).reduce(ObjectState::merge);
             return AllowedRead::Exactly(
@@ -59,6 +65,9 @@ impl World {
             || self.nodes[node].shards[usize::from(shard)].unsynced_count() > 0;
         if self.is_damaged(node, key) && !in_memory {
             return AllowedRead::Unknown("served a damaged object");
+        }
+        if members.is_some() {
+            return AllowedRead::Snapshot;
         }
         let expected = latest_object(disk, key).map(|state| state.digest());
         AllowedRead::Exactly(expected)
@@ -93,6 +102,7 @@ impl World {
             .collect();
         let digests = responses.iter().filter_map(|response| match response {
             ReadResponse::State(state) => Some(state.as_ref().map(EncodedState::digest)),
+            ReadResponse::Snapshot(snapshot) => Some(snapshot.digest()),
             ReadResponse::Digest(digest) => Some(*digest),
             ReadResponse::Unknown | ReadResponse::Behind(_) => None,
         });
@@ -107,7 +117,7 @@ impl World {
             AllowedRead::Exactly(expected) if digests.iter().any(|digest| digest != expected) => {
                 self.report_violation(node, "served a state that differs from the stored one");
             }
-            AllowedRead::NotARead | AllowedRead::Unknown(_) | AllowedRead::Exactly(_) => {}
+            _ => {}
         }
     }
 }

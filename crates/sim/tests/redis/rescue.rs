@@ -1,6 +1,5 @@
 //! A removed node's rows merge into the cluster exactly once, without resurrecting deleted data.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -51,9 +50,18 @@ fn send(node: &SingleNode, lines: &[&str]) {
 
 impl Pair {
     fn new() -> Self {
+        Self::with_formats(DataFormat::CURRENT, DataFormat::CURRENT)
+    }
+
+    /// Nodes that delete collections by floors, and renew plain values with new versions.
+    fn before_third_format() -> Self {
+        Self::with_formats(DataFormat::SECOND, DataFormat::FIRST)
+    }
+
+    fn with_formats(removed: DataFormat, cluster: DataFormat) -> Self {
         Self {
-            removed: SingleNode::seeded(1),
-            cluster: SingleNode::seeded(2),
+            removed: SingleNode::with_format(1, removed),
+            cluster: SingleNode::with_format(2, cluster),
             source: RowSource::Member,
         }
     }
@@ -259,7 +267,7 @@ fn concurrent_renewal_never_replaces_clusters() {
         ("PING", Merged, 60),
     ];
     for (line, expected, ttl) in cases {
-        let pair = Pair::new();
+        let pair = Pair::before_third_format();
         send(&pair.removed, &["SET k v EX 1000"]);
         pair.rescue(&head(), DoubtfulPolicy::Skip);
         send(&pair.removed, &["EXPIRE k 50", "EXPIRE k 60"]);
@@ -272,8 +280,6 @@ fn concurrent_renewal_never_replaces_clusters() {
 
 #[test]
 fn renewal_with_a_stamp_is_rescued_unless_clusters_is_later() {
-    let upgrade =
-        |node: &mut SingleNode| Arc::make_mut(&mut node.view).common_format = DataFormat::THIRD;
     // Each case has the cluster's command, how much later it came, and whether the cluster is upgraded.
     let cases = [
         ("PING", 100, true, Merged, 60),
@@ -283,11 +289,8 @@ fn renewal_with_a_stamp_is_rescued_unless_clusters_is_later() {
         ("PING", 100, false, Conflict(RescueConflict::OldMembers), 1_000),
     ];
     for (line, delay, is_upgraded, expected, ttl) in cases {
-        let mut pair = Pair::new();
-        upgrade(&mut pair.removed);
-        if is_upgraded {
-            upgrade(&mut pair.cluster);
-        }
+        let format = if is_upgraded { DataFormat::THIRD } else { DataFormat::SECOND };
+        let pair = Pair::with_formats(DataFormat::THIRD, format);
         send(&pair.removed, &["SET k v EX 1000"]);
         pair.rescue(&head(), DoubtfulPolicy::Skip);
         pair.removed.state().millis += 10;
@@ -392,8 +395,7 @@ fn only_renewal_of_live_collection_prolongs_its_members() {
     ];
     for (lines, is_empty, outcomes) in cases {
         for (elapsed, expected) in [0, 20_000].into_iter().zip(outcomes) {
-            let mut pair = Pair::new();
-            Arc::make_mut(&mut pair.removed.view).common_format = DataFormat::SECOND;
+            let pair = Pair::before_third_format();
             send(&pair.removed, &["SADD k old", "EXPIRE k 10"]);
             pair.rescue_members(Container::Set, &["old"]);
             send(&pair.removed, lines);
@@ -442,7 +444,10 @@ fn delete_is_reported_while_cluster_has_the_deleted_value() {
             pair.rescue_members(Container::Set, &["a"]);
             send(&pair.removed, &[delete]);
             pair.cluster.state().millis += 100;
-            let rescue = || pair.rescue(&head(), DoubtfulPolicy::Merge);
+            // That delete is in the member's row.
+            let is_exact = (write, delete) == ("SADD k a", "DEL k");
+            let key = if is_exact { member(Container::Set, "a") } else { head() };
+            let rescue = || pair.rescue(&key, DoubtfulPolicy::Merge);
             assert_eq!(rescue(), DeleteIgnored, "{write}, {delete}");
             assert_eq!(pair.cluster.command(0, "EXISTS k"), Reply::Integer(1));
             for line in ["DEL k", "SET k later"] {
@@ -456,7 +461,7 @@ fn delete_is_reported_while_cluster_has_the_deleted_value() {
 #[test]
 fn delete_of_collection_is_reported_only_while_it_covers_members() {
     for (refill, is_empty) in [(&[][..], false), (&["SADD k x", "SREM k x"], true)] {
-        let pair = Pair::new();
+        let pair = Pair::before_third_format();
         send(&pair.removed, &["SADD k a"]);
         pair.rescue_members(Container::Set, &["a"]);
         send(&pair.removed, &[&["DEL k"], refill].concat());
@@ -501,7 +506,7 @@ fn emptied_map_hides_no_value_that_is_rescued_next() {
 
 #[test]
 fn deleted_members_stay_deleted() {
-    let pair = Pair::new();
+    let pair = Pair::before_third_format();
     send(&pair.removed, &["SADD k a b c"]);
     assert_eq!(pair.rescue_members(Container::Set, &["a", "b"]), [Merged; 2]);
     send(&pair.cluster, &["SREM k a"]);
@@ -511,6 +516,28 @@ fn deleted_members_stay_deleted() {
     // insertion.
     send(&pair.cluster, &["DEL k", "SADD k d"]);
     assert_eq!(pair.rescue_members(Container::Set, &["a", "b", "c"]), [Known, Known, Superseded]);
+    assert_eq!(pair.cluster.command(0, "SCARD k"), Reply::Integer(1));
+}
+
+#[test]
+fn exact_delete_is_neither_applied_nor_undone() {
+    let pair = Pair::new();
+    send(&pair.removed, &["SADD k a", "EXPIRE k 10"]);
+    assert_eq!(pair.rescue_members(Container::Set, &["a"]), [Merged]);
+    send(&pair.removed, &["DEL k"]);
+    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Merge), Known);
+    assert_eq!(pair.rescue_members(Container::Set, &["a"]), [DeleteIgnored]);
+    // The new set has no expiry, so the deleted member would stay for good.
+    send(&pair.removed, &["SADD k b"]);
+    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Merge), Conflict(RescueConflict::Refilled));
+    assert_eq!(pair.cluster.command(0, "TTL k"), Reply::Integer(10));
+
+    let pair = Pair::new();
+    send(&pair.removed, &["SADD k a"]);
+    pair.rescue_members(Container::Set, &["a"]);
+    send(&pair.cluster, &["DEL k"]);
+    send(&pair.removed, &["SADD k unseen"]);
+    assert_eq!(pair.rescue_members(Container::Set, &["a", "unseen"]), [Known, Merged]);
     assert_eq!(pair.cluster.command(0, "SCARD k"), Reply::Integer(1));
 }
 

@@ -206,7 +206,8 @@ impl Run<'_> {
         let read_delay = Duration::from_millis(READ_DELAYS_MS[trial.cell % READ_DELAYS_MS.len()]);
         let r = Some(Level::Count(self.setting_of(trial.cell).r()));
         let quorum = QuorumSettings { r, ..QuorumSettings::default() };
-        let operation = Operation::Get { key: key(write_call / 2), quorum, with_context: true };
+        let operation =
+            Operation::Get { key: key(write_call / 2), quorum, with_context: true, members: None };
         self.trials.insert(write_call + 1, trial);
         cluster.call(reader, cluster.now().after(read_delay), write_call + 1, operation);
     }

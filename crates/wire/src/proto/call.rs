@@ -106,9 +106,10 @@ impl TryFrom<RequestKind> for CallRequest {
             {
                 Err(WireError::Missing { field: "call.bucket" })
             }
-            Self::Put { request: PutRequest { value: NewValue::Typed(_), .. }, .. } => {
-                Err(WireError::Missing { field: "call.put.value" })
-            }
+            Self::Put {
+                request: PutRequest { value: NewValue::Typed(_) | NewValue::Command(_), .. },
+                ..
+            } => Err(WireError::Missing { field: "call.put.value" }),
             _ => Ok(request),
         }
     }

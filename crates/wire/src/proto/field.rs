@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use stator_core::identity::ClusterId;
-use stator_core::object::{BucketName, Key, ObjectDigest, ObjectKey};
+use stator_core::object::{BucketName, DecodeError, Key, ObjectDigest, ObjectKey};
 use stator_core::token::{Partition, PartitionCount};
 
 use crate::error::WireError;
@@ -86,4 +86,12 @@ pub(crate) fn key(field: Field, bytes: Bytes) -> Result<Key, WireError> {
 pub(crate) fn encode_object_key(key: &ObjectKey) -> (Bytes, Bytes) {
     let (first, second) = key.encoded_parts();
     (first.clone(), second.clone())
+}
+
+/// Names the field whose bytes the core has failed to decode.
+pub(super) fn decoded<T>(
+    field: &'static str,
+    result: Result<T, DecodeError>,
+) -> Result<T, WireError> {
+    result.map_err(|source| WireError::State { field, source })
 }

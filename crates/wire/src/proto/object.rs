@@ -1,12 +1,12 @@
-//! The content of a put: a value, a tombstone or a typed change.
+//! The content of a put: a value, a tombstone, a typed change or a command.
 
 use bytes::Bytes;
 use stator_core::object::{Content, Metadata, Value};
 use stator_core::protocol::request::NewValue;
 use stator_core::time::WallTime;
-use stator_core::types::Change;
+use stator_core::types::{Change, Command};
 
-use super::field::known_kind;
+use super::field::{decoded, known_kind};
 use super::generated::common::{
     ContentMessage, UserEntry, ValueMessage, content_message::Kind as ContentKind,
 };
@@ -30,7 +30,9 @@ impl TryFrom<ContentMessage> for Content {
         match known_kind("content.kind", content.kind)? {
             ContentKind::Value(value) => Ok(Self::Value(value.try_into()?)),
             ContentKind::Tombstone(()) => Ok(Self::Tombstone),
-            ContentKind::Typed(_) => Err(WireError::UnknownKind { field: "content.kind" }),
+            ContentKind::Typed(_) | ContentKind::Command(_) => {
+                Err(WireError::UnknownKind { field: "content.kind" })
+            }
         }
     }
 }
@@ -42,6 +44,7 @@ impl From<&NewValue> for ContentMessage {
                 NewValue::Value(value) => ContentKind::Value(value.into()),
                 NewValue::Tombstone | NewValue::Replacement => ContentKind::Tombstone(()),
                 NewValue::Typed(change) => ContentKind::Typed(change.encode()),
+                NewValue::Command(command) => ContentKind::Command(command.encode()),
             }),
         }
     }
@@ -51,12 +54,15 @@ impl TryFrom<ContentMessage> for NewValue {
     type Error = WireError;
 
     fn try_from(content: ContentMessage) -> Result<Self, WireError> {
-        let Some(ContentKind::Typed(change)) = content.kind else {
-            return Content::try_from(content).map(Self::from);
-        };
-        let change = Change::decode(change)
-            .map_err(|source| WireError::State { field: "content.typed", source })?;
-        Ok(Self::Typed(Box::new(change)))
+        match content.kind {
+            Some(ContentKind::Typed(change)) => {
+                Ok(Self::Typed(Box::new(decoded("content.typed", Change::decode(change))?)))
+            }
+            Some(ContentKind::Command(command)) => {
+                Ok(Self::Command(Box::new(decoded("content.command", Command::decode(command))?)))
+            }
+            _ => Content::try_from(content).map(Self::from),
+        }
     }
 }
 

@@ -85,6 +85,7 @@ impl TryFrom<PutResponseMessage> for PutResponse {
             replicas,
             versions,
             row: message.row,
+            receipt: None,
         })
     }
 }

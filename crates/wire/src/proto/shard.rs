@@ -31,7 +31,16 @@ impl From<&ShardMessage> for ShardFrame {
 impl From<&ShardMessage> for ShardKind {
     fn from(message: &ShardMessage) -> Self {
         match message {
-            ShardMessage::Replicate { request, epoch, round, purpose, key, state, acks } => {
+            ShardMessage::Replicate {
+                request,
+                epoch,
+                round,
+                purpose,
+                key,
+                state,
+                more_rows,
+                acks,
+            } => {
                 let (bucket, key) = encode_object_key(key);
                 Self::Replicate(Replicate {
                     request: request.to_bits(),
@@ -40,6 +49,7 @@ impl From<&ShardMessage> for ShardKind {
                     bucket,
                     key,
                     state: state.as_bytes().clone(),
+                    more_rows: more_rows.encode(),
                     acks: acks.code(),
                     round: round.0,
                     purpose: match purpose {
@@ -67,7 +77,7 @@ impl From<&ShardMessage> for ShardKind {
                         .map(|duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)),
                 })
             }
-            ShardMessage::Read { request, epoch, round, key, kind } => {
+            ShardMessage::Read { request, epoch, round, key, members, kind } => {
                 let (bucket, key) = encode_object_key(key);
                 Self::Read(Read {
                     request: request.to_bits(),
@@ -75,6 +85,7 @@ impl From<&ShardMessage> for ShardKind {
                     level: epoch.level.code(),
                     bucket,
                     key,
+                    members: members.as_ref().map(|members| members.encode()),
                     kind: kind.code(),
                     round: round.0,
                 })
@@ -97,6 +108,7 @@ impl From<&ShardMessage> for ShardKind {
             }
             ShardMessage::PutResponse { request, result } => Self::PutResponse(PutResultMessage {
                 request: request.to_bits(),
+                receipt: result.as_ref().ok().and_then(|put| Some(put.receipt.as_ref()?.encode())),
                 result: Some(match result {
                     Ok(response) => PutResult::Written(response.into()),
                     Err(error) => PutResult::Failed(error.into()),
@@ -111,7 +123,7 @@ impl From<&ShardMessage> for ShardKind {
             ShardMessage::ListResponse { request, page } => {
                 Self::ListResponse(ListResponseMessage {
                     request: request.to_bits(),
-                    page: page.as_ref().map(ListPageMessage::from),
+                    page: page.as_deref().map(ListPageMessage::from),
                 })
             }
             ShardMessage::Keys { request, body } => Self::Keys(Keys::new(*request, body)),
@@ -186,6 +198,7 @@ impl From<&ReadResponse> for Response {
         match response {
             ReadResponse::State(Some(state)) => Self::State(state.as_bytes().clone()),
             ReadResponse::State(None) => Self::NoState(()),
+            ReadResponse::Snapshot(snapshot) => Self::Snapshot(snapshot.encode()),
             ReadResponse::Digest(Some(digest)) => Self::Digest(encode_digest(digest)),
             ReadResponse::Digest(None) => Self::NoDigest(()),
             ReadResponse::Unknown => Self::Unknown(()),

@@ -27,6 +27,7 @@ use stator_core::protocol::message::{
     AckMode, ExchangeRequest, MAX_LEAVES_PER_REQUEST, MAX_STATES_PER_REQUEST, Purpose,
     ReadResponse, RequestId,
 };
+use stator_core::protocol::snapshot::MoreRows;
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::Epoch;
 use stator_core::token::{Partition, Token};
@@ -277,6 +278,7 @@ fn keys_and_states_decode_without_copy() {
         ),
         state: EncodedState::from_bytes(state),
         acks: AckMode::Durable,
+        more_rows: MoreRows::NONE,
     };
     let frame = to_bytes(&sent, encode_shard);
     let ShardMessage::Replicate { key, state, .. } = decode_shard(frame.clone()).unwrap() else {

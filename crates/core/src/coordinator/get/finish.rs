@@ -15,7 +15,9 @@ use crate::peers::budget::Foreground;
 use crate::protocol::effect::Effect;
 use crate::protocol::observe::Observation;
 use crate::protocol::request::{GetResponse, ReplicaCounts, RequestError};
+use crate::protocol::snapshot::MemberQuery;
 use crate::step::StepContext;
+use crate::types::member_fingerprints;
 
 /// The next action once a quorum has responded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,13 +77,21 @@ impl Get {
         cx: &StepContext<'_>,
     ) {
         if !response.state.is_unwritten() {
-            response.context =
-                Some(cx.sealer.seal(&self.key, Context::from_state(&response.state)));
+            let mut context = Context::from_state(&response.state);
+            if self.members.as_deref() == Some(&MemberQuery::All)
+                && let Some(page) = response.member_rows()
+            {
+                context.members = member_fingerprints(&response.state, page, cx.now.wall);
+            }
+            response.context = Some(cx.sealer.seal(&self.key, context));
         }
     }
 
     /// Merges all received states into a response without a context.
     pub(super) fn merge_states(&self) -> Result<Box<GetResponse>, RequestError> {
+        if let Some(query) = &self.members {
+            return self.merge_snapshots(query);
+        }
         let mut merged: Option<(ObjectDigest, ObjectState)> = None;
         for (_, _, payload) in self.responses.iter() {
             let ReadPayload::State(Some((digest, encoded))) = payload else { continue };
@@ -102,14 +112,19 @@ impl Get {
             let unwritten = ObjectState::default();
             (EncodedState::from_state(&unwritten).digest(), unwritten)
         });
-        Ok(Box::new(GetResponse {
+        Ok(self.response(state, digest))
+    }
+
+    pub(super) fn response(&self, state: ObjectState, digest: ObjectDigest) -> Box<GetResponse> {
+        Box::new(GetResponse {
             state,
             context: None,
             digest,
             replicas: self.replica_counts(),
             round: self.round.unwrap_or_default(),
             generation: Some(self.key.generation()),
-        }))
+            members: None,
+        })
     }
 
     /// Returns the read repair to run after replying, or `None` if all contacted replicas have responded and
@@ -119,6 +134,10 @@ impl Get {
         response: &GetResponse,
         cx: &StepContext<'_>,
     ) -> Option<ReadRepair> {
+        // A repair of single rows would split a command.
+        if self.members.is_some() {
+            return None;
+        }
         let pending = || self.tally.outstanding().filter(|&node| node != cx.view.me);
         let responses = || self.responses.iter().filter(|(node, ..)| !self.tally.awaits(*node));
         let merged = (!response.state.is_unwritten()).then_some(response.digest);

@@ -1,5 +1,7 @@
 //! Tracks a get's requests and responses for each replica.
 
+use std::sync::Arc;
+
 use smallvec::SmallVec;
 
 use crate::encoded::EncodedState;
@@ -7,6 +9,7 @@ use crate::identity::NodeId;
 use crate::object::ObjectDigest;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::message::ReadKind;
+use crate::protocol::snapshot::Snapshot;
 use crate::time::Instant;
 
 /// The most informative response from a replica so far.
@@ -14,19 +17,25 @@ use crate::time::Instant;
 pub(super) enum ReadPayload {
     /// The full state and its digest; `None` if the replica doesn't have the object.
     State(Option<(ObjectDigest, EncodedState)>),
+    /// Takes the place of the state in a read of members.
+    Snapshot(Option<ObjectDigest>, Arc<Snapshot>),
     Digest(Option<ObjectDigest>),
 }
 
 impl ReadPayload {
+    pub(super) fn from_snapshot(snapshot: Arc<Snapshot>) -> Self {
+        Self::Snapshot(snapshot.digest(), snapshot)
+    }
+
     pub(super) fn digest(&self) -> Option<ObjectDigest> {
         match self {
             Self::State(state) => state.as_ref().map(|(digest, _)| *digest),
-            Self::Digest(digest) => *digest,
+            Self::Snapshot(digest, _) | Self::Digest(digest) => *digest,
         }
     }
 
     pub(super) const fn is_state(&self) -> bool {
-        matches!(self, Self::State(_))
+        matches!(self, Self::State(_) | Self::Snapshot(..))
     }
 }
 

@@ -25,7 +25,7 @@ impl Get {
     ) -> Result<(Box<Self>, GetProgress), RequestError> {
         let info = RequestInfo { id, ..self.info };
         let required = self.required_epoch.filter(|required| required.ring <= ring.version);
-        Self::start_at(required, self.min_round, info, self.key.clone(), &self.quorum, ring, cx)
+        Self::start_at(required, self.min_round, info, self.to_request(), ring, cx)
     }
 
     /// Restarts the get if the new view has the ring that it was waiting for.

@@ -113,9 +113,11 @@ impl Put {
         let mut primaries: Vec<_> = primaries.filter(|&node| !self.sets.is_primary(node)).collect();
         primaries.sort_unstable();
         primaries.dedup();
+        let more_rows = self.more_rows();
+        let reason = DeliveryReason::Region;
         for primary in primaries {
             let is_sent = cx.peers.is_healthy(cx.view, cx.now.instant, primary)
-                && cx.deliver(self.round, primary, &self.key, &self.state, DeliveryReason::Region);
+                && cx.deliver_rows(self.round, primary, &self.key, &self.state, &more_rows, reason);
             if !is_sent {
                 cx.deliveries.record_missed(self.partition, primary);
             }

@@ -1,9 +1,10 @@
 //! Seals contexts with a MAC, and verifies them.
 //!
 //! ```text
-//! sealed  = format (1 byte, 1) key id (1 byte) payload mac (16 bytes)
+//! sealed  = format (1 byte, 1 or 2) key id (1 byte) payload mac (16 bytes)
 //! payload = stamp: 8 bytes, version vector (as in an object's encoding),
-//!           count, count × (actor: 8 bytes, counter), and a byte 1 for a typed object
+//!           count, count × (actor: 8 bytes, counter), and a byte 1 for a typed object;
+//!           in format 2 also count, count × a member's fingerprint (6 bytes)
 //! mac     = BLAKE3 keyed, cut to 16 bytes, over bucket length, bucket, key length, key,
 //!           format, key id and payload
 //! ```
@@ -13,7 +14,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 
-use super::{Context, ContextError};
+use super::{Context, ContextError, MemberFingerprint};
 use crate::identity::{ActorId, ClusterId};
 use crate::object::fields::{Reader, put_number, put_vector};
 use crate::object::{ObjectKey, hash_with_name};
@@ -21,6 +22,7 @@ use crate::time::Stamp;
 use crate::version::Dot;
 
 const FORMAT: u8 = 1;
+const FORMAT_WITH_MEMBERS: u8 = 2;
 const HEADER_LEN: usize = 2;
 const MAC_LEN: usize = 16;
 
@@ -85,8 +87,16 @@ impl SealedContext {
     /// Parses the context without verifying it. The result may justify a refusal, but never a write.
     pub fn parse_unverified(&self) -> Option<Context> {
         let bytes = self.to_bytes();
-        let has_payload = bytes.len() >= HEADER_LEN + MAC_LEN && bytes[0] == FORMAT;
-        has_payload.then(|| parse(bytes.slice(HEADER_LEN..bytes.len() - MAC_LEN)))?
+        let has_payload = bytes.len() >= HEADER_LEN + MAC_LEN;
+        has_payload.then(|| parse(bytes[0], bytes.slice(HEADER_LEN..bytes.len() - MAC_LEN)))?
+    }
+
+    /// Whether the context has [`Context::members`], if it is valid.
+    pub fn lists_members(&self) -> bool {
+        match &self.0 {
+            Repr::Bytes(bytes) => bytes.first() == Some(&FORMAT_WITH_MEMBERS),
+            Repr::Deferred(unsealed) => unsealed.context.members.is_some(),
+        }
     }
 }
 
@@ -108,7 +118,7 @@ impl Unsealed {
     fn seal(&self) -> Bytes {
         let Self { context_key, key, context } = self;
         let mut out = Vec::with_capacity(HEADER_LEN + 16 + context.vector.len() * 12 + MAC_LEN);
-        out.put_u8(FORMAT);
+        out.put_u8(if context.members.is_some() { FORMAT_WITH_MEMBERS } else { FORMAT });
         out.put_u8(context_key.id);
         out.put_u64(context.stamp.to_bits());
         put_vector(&mut out, &context.vector);
@@ -119,6 +129,11 @@ impl Unsealed {
         }
         if context.is_typed {
             out.put_u8(1);
+        }
+        if let Some(members) = &context.members {
+            assert!(context.is_typed, "only a collection has members");
+            put_number(&mut out, members.len() as u64);
+            members.iter().for_each(|member| out.put_slice(&member.0));
         }
         let mac = mac(context_key, key, &out);
         out.put_slice(mac.as_bytes().split_at(MAC_LEN).0);
@@ -156,7 +171,7 @@ impl Sealer {
         if bytes.len() < HEADER_LEN + MAC_LEN {
             return Err(ContextError::Malformed);
         }
-        if bytes[0] != FORMAT {
+        if !matches!(bytes[0], FORMAT | FORMAT_WITH_MEMBERS) {
             return Err(ContextError::UnknownFormat);
         }
         let (signed, received_mac) = bytes.split_at(bytes.len() - MAC_LEN);
@@ -176,7 +191,7 @@ impl Sealer {
     }
 }
 
-fn parse(payload: Bytes) -> Option<Context> {
+fn parse(format: u8, payload: Bytes) -> Option<Context> {
     let mut reader = Reader::new(payload);
     let stamp = Stamp::from_bits(reader.fixed_u64().ok()?);
     let vector = reader.vector().ok()?;
@@ -187,8 +202,18 @@ fn parse(payload: Bytes) -> Option<Context> {
         dots.push(Dot { actor, counter: reader.number().ok()? });
     }
     let is_typed = reader.flag().unwrap_or_default();
-    reader.end().ok()?;
-    Some(Context { vector, dots, stamp, is_typed })
+    let members = match format {
+        FORMAT => reader.end().ok().map(|()| None)?,
+        FORMAT_WITH_MEMBERS if is_typed => {
+            let count = reader.count(MemberFingerprint::LEN).ok()?;
+            let bytes = reader.rest();
+            let (members, rest) = bytes.as_chunks();
+            (members.len() == count && rest.is_empty())
+                .then(|| Some(members.iter().copied().map(MemberFingerprint).collect()))?
+        }
+        _ => return None,
+    };
+    Some(Context { vector, dots, stamp, is_typed, members })
 }
 
 fn mac(context_key: &ContextKey, key: &ObjectKey, signed: &[u8]) -> blake3::Hash {

@@ -27,6 +27,7 @@ fn context() -> impl Strategy<Value = Context> {
             .collect(),
         stamp: Stamp::from_bits(stamp),
         is_typed: false,
+        members: None,
     })
 }
 
@@ -109,6 +110,7 @@ fn includes_compares_vectors_and_dots() {
         dots: dots.iter().map(|&counter| dot(counter)).collect(),
         stamp: Stamp::default(),
         is_typed: false,
+        members: None,
     };
     let empty = Context::default();
     for other in [&empty, &context(3, &[]), &context(5, &[]), &context(2, &[4, 5])] {

@@ -43,10 +43,10 @@ fn run(rule: ConflictRule, steps: &[(usize, Step)]) -> [ObjectState; 3] {
             Value { bytes: Bytes::from(counter.to_string()), metadata: Metadata::default() };
         match step {
             Step::Put => {
-                state.write(rule, &context, Sibling::new(dot, stamp, Content::Value(value)))
+                state.write(rule, &context, Sibling::new(dot, stamp, Content::Value(value)));
             }
             Step::Delete => {
-                state.write(rule, &context, Sibling::new(dot, stamp, Content::Tombstone))
+                state.write(rule, &context, Sibling::new(dot, stamp, Content::Tombstone));
             }
             Step::Renew { expires } => {
                 let expires_at = expires.then(|| WallTime::from_millis(5_000 + counter));

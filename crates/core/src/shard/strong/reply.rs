@@ -147,6 +147,7 @@ fn get_response(
         round: CollectRound::default(),
         generation: Some(key.generation()),
         replicas,
+        members: None,
     }
 }
 
@@ -160,7 +161,13 @@ fn put_response(
     if let StrongOutcome::Refused(..) = outcome {
         return Err(RequestError::Changed { version });
     }
-    Ok(PutResponse { context: seal_version(key, version, cx), replicas, versions: None, row: None })
+    Ok(PutResponse {
+        context: seal_version(key, version, cx),
+        replicas,
+        versions: None,
+        row: None,
+        receipt: None,
+    })
 }
 
 /// Whether the key may have a value after a request.

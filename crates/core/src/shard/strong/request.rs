@@ -88,7 +88,7 @@ impl ParsedRequest {
         let change = match value {
             NewValue::Value(value) => Change::Put(value),
             NewValue::Tombstone | NewValue::Replacement => Change::Delete,
-            NewValue::Typed(_) => {
+            NewValue::Typed(_) | NewValue::Command(_) => {
                 return Err(TypeError::Invalid("a strong key has no rows".to_owned()).into());
             }
         };

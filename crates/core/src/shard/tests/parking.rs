@@ -43,7 +43,12 @@ fn request(node: &mut SingleNode, id: u64, operation: Operation) -> Vec<Effect> 
 }
 
 fn get() -> Operation {
-    Operation::Get { key: object("key"), quorum: QuorumSettings::default(), with_context: false }
+    Operation::Get {
+        key: object("key"),
+        quorum: QuorumSettings::default(),
+        with_context: false,
+        members: None,
+    }
 }
 
 fn warmed(effects: &[Effect]) -> Input {

@@ -124,13 +124,17 @@ impl Rig {
             }
             ["delete", target, key, options @ ..] => {
                 let quorum = quorum(options);
-                self.submit(node(target), Operation::Delete { key: object(key), quorum }, options);
+                self.submit(
+                    node(target),
+                    Operation::Delete { key: object(key), quorum, is_bulk: false },
+                    options,
+                );
             }
             ["get", target, key, options @ ..] => {
                 let quorum = quorum(options);
                 self.submit(
                     node(target),
-                    Operation::Get { key: object(key), quorum, with_context: true },
+                    Operation::Get { key: object(key), quorum, with_context: true, members: None },
                     options,
                 );
             }
@@ -597,6 +601,7 @@ fn format_message(message: &ShardMessage) -> String {
         ShardMessage::Read { kind, .. } => format!("read {kind:?}"),
         ShardMessage::ReadResponse { response, .. } => match response {
             ReadResponse::State(Some(state)) => format!("state {}", render(state)),
+            ReadResponse::Snapshot(_) => "snapshot".to_owned(),
             ReadResponse::Digest(Some(_)) => "digest".to_owned(),
             ReadResponse::State(None) | ReadResponse::Digest(None) => "nothing here".to_owned(),
             ReadResponse::Unknown => "unknown".to_owned(),

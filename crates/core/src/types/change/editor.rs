@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
-use super::{Change, Minter};
+use super::{Change, Deletion, Minter};
 use crate::object::context::Context;
 use crate::object::{
     Amount, Cell, ConflictRule, Container, Content, Entry, ObjectState, Renewal, Sibling, Slot,
@@ -108,6 +108,11 @@ impl<'a, 'm> Editor<'a, 'm> {
             self.clear_entries(None);
         } else if has_expired {
             self.remove_expired(&head);
+        } else if head.is_deleted
+            && head.stored_container().is_some_and(|old| self.change.writes_other_type(old))
+        {
+            // The floor deletes any members that the delete has missed.
+            self.clear_entries(None);
         } else if head.value.is_none() {
             if !is_last_write_wins {
                 // Readers don't see an expired sibling, so it must not become a counter's base.
@@ -171,6 +176,41 @@ impl<'a, 'm> Editor<'a, 'm> {
         if self.state.siblings().iter().all(|sibling| change.has_seen(sibling.dot)) {
             self.clear_siblings();
         }
+    }
+
+    pub(super) fn delete(&mut self, deletion: &Deletion) {
+        let Deletion { container, covered, spares_members } = deletion;
+        let is_permanent = super::is_permanent(self.state);
+        self.state.take_entries(|entry| match entry.cell {
+            Cell::Expiry(Some(_)) => is_permanent,
+            Cell::Deleted(old) => old == *container,
+            Cell::Head(old) => old == *container && !spares_members && covered.covers(entry.dot),
+            _ => false,
+        });
+        // It stays beside a later insertion too, so that a late write can tell that it was overtaken (rule 2).
+        let dot = (self.minter.next_dot)();
+        self.add(dot, Stamp::default(), None, Cell::Deleted(*container));
+        let dots = self.state.siblings().iter().map(|sibling| sibling.dot);
+        let unseen: Vec<Dot> = dots.filter(|dot| !covered.covers(*dot)).collect();
+        if unseen.is_empty() {
+            self.clear_siblings();
+        } else if self.state.rule() == ConflictRule::Siblings {
+            self.state.retain_siblings(&unseen);
+        }
+    }
+
+    pub(super) fn remove(&mut self, read: &ObjectState) {
+        let mut removed = self.state.take_covered(read.vector());
+        // A later increment has replaced its run's entry, but the marker needs the total that was read.
+        removed.extend_from_slice(read.entries());
+        if removed.iter().any(|entry| matches!(entry.cell, Cell::Count(_) | Cell::Cleared { .. })) {
+            self.add_marker(None, removed, read.newest_stamp());
+        }
+    }
+
+    pub(super) fn raise_floor(&mut self, floor: Stamp) {
+        let markers = self.state.take_entries(|entry| entry.cell.is_marker());
+        self.add_marker(None, markers, floor);
     }
 
     pub(super) fn renew(&mut self, expires_at: Option<WallTime>) -> Result<(), TypeError> {
@@ -321,7 +361,12 @@ impl<'a, 'm> Editor<'a, 'm> {
 
     /// Writes the expiry of a collection, if this insertion creates it.
     fn write_collection_expiry(&mut self, container: Container) {
-        let is_new = Head::from_state(self.state).value != Some(Document::empty(container));
+        let head = Head::from_state(self.state);
+        let starts_anew = head.is_deleted || self.change.replaces_members();
+        if starts_anew {
+            self.state.take_entries(|entry| matches!(entry.cell, Cell::Expiry(_)));
+        }
+        let is_new = starts_anew || head.stored_container() != Some(container);
         let mut cells = self.state.entries().iter().map(|entry| &entry.cell);
         // The expiry of an earlier type must not apply to this one.
         let is_needed = is_new
@@ -344,10 +389,14 @@ impl<'a, 'm> Editor<'a, 'm> {
         let replaced = self.state.take_entries(|entry| matches!(entry.cell, Cell::Expiry(_)));
         // With last-write-wins, a merge drops the entries below the floor.
         let floor = Head::from_state(self.state).floor;
-        let stamp = replaced.iter().map(|entry| entry.stamp).fold(floor, Stamp::max).next();
+        // Below a delete's mark, it would count as the expiry of the deleted collection.
+        let marks =
+            self.state.entries().iter().filter(|mark| matches!(mark.cell, Cell::Deleted(_)));
+        let stamp =
+            replaced.iter().chain(marks).map(|entry| entry.stamp).fold(floor, Stamp::max).next();
         let dot = (self.minter.next_dot)();
         let since = head_rank::expiry_scope(container);
-        self.state.add_entry(Entry { dot, stamp, since, slot: None, cell });
+        self.state.add_entry(Entry { dot, stamp, since, tie: 0, slot: None, cell });
     }
 
     /// Whether the writer has checked the row's values: a plain one, or a collection that it found empty. A collection that
@@ -360,7 +409,15 @@ impl<'a, 'm> Editor<'a, 'm> {
 
     pub(super) fn confirm_head(&mut self, container: Container, mut rank: Stamp) {
         let previous = self.state.take_entries(|entry| entry.cell == Cell::Head(container));
-        let Some(old_rank) = previous.iter().map(head_rank::of).max() else { return };
+        let Some(old_rank) = previous.iter().map(head_rank::of).max() else {
+            // An exact delete has spared the members that are being written, unlike a floor.
+            let head = Head::from_state(self.state);
+            if head.is_deleted && head.stored_container() == Some(container) && rank > head.floor {
+                let dot = (self.minter.next_dot)();
+                self.add(dot, rank, None, Cell::Head(container));
+            }
+            return;
+        };
         let (change, written_at) = (self.change, previous.iter().map(|entry| entry.stamp).max());
         let old_types = self.state.take_entries(|entry| {
             matches!(entry.cell, Cell::Head(_))
@@ -373,8 +430,7 @@ impl<'a, 'm> Editor<'a, 'm> {
         {
             let floor =
                 previous.iter().map(|entry| entry.stamp.previous()).fold(old_stamp, Stamp::min);
-            let markers = self.state.take_entries(|entry| entry.cell.is_marker());
-            self.add_marker(None, markers, floor);
+            self.raise_floor(floor);
             rank = rank.max(floor.next());
         }
         // Frees an expired value that the head's write has left. The members must stay above its tombstone.
@@ -393,7 +449,7 @@ impl<'a, 'm> Editor<'a, 'm> {
     }
 
     fn add(&mut self, dot: Dot, since: Stamp, slot: Slot, cell: Cell) {
-        self.state.add_entry(Entry { dot, stamp: self.minter.stamp, since, slot, cell });
+        self.state.add_entry(Entry { dot, stamp: self.minter.stamp, since, tie: 0, slot, cell });
     }
 }
 
@@ -409,6 +465,6 @@ const fn kind_of(cell: &Cell) -> Option<Kind> {
         Cell::Head(Container::Set) => Kind::Set,
         Cell::Head(Container::Sorted) => Kind::Sorted,
         Cell::Head(Container::Map) => Kind::Map,
-        Cell::Expiry(_) | Cell::Cleared { .. } => return None,
+        Cell::Expiry(_) | Cell::Cleared { .. } | Cell::Deleted(_) => return None,
     })
 }

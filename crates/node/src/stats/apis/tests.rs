@@ -32,6 +32,7 @@ fn get_response(versions: impl IntoIterator<Item = Content>) -> GetResponse {
         replicas: ReplicaCounts::default(),
         round: stator_core::protocol::collect::CollectRound(0),
         generation: None,
+        members: None,
     }
 }
 
@@ -112,7 +113,11 @@ fn counters_are_per_api() {
     let http_requests: u64 =
         stats_for(Api::Http).requests.iter().map(|kind| kind.micros.count()).sum();
     assert_eq!(http_requests, 0);
-    let get =
-        Operation::Get { key: key("k"), quorum: QuorumSettings::default(), with_context: true };
+    let get = Operation::Get {
+        key: key("k"),
+        quorum: QuorumSettings::default(),
+        with_context: true,
+        members: None,
+    };
     assert_eq!(OperationKind::from_operation(&get), OperationKind::Get);
 }

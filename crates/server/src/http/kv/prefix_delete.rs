@@ -8,7 +8,7 @@ use serde::Serialize;
 use stator_core::access::{Denied, Permission};
 use stator_core::object::{BucketName, Key};
 use stator_core::protocol::request::{ListEntry, Outcome};
-use stator_db::{BulkDelete, Error, KeyScan, Mutation, Preconditions, Throttle};
+use stator_db::{BulkDelete, Error, KeyScan, Throttle};
 
 use crate::clock;
 use crate::http::api_state::SharedApi;
@@ -161,10 +161,7 @@ impl PrefixDelete {
     async fn delete(&self, entry: ListEntry) -> Result<bool, Error> {
         let scope = self.api.budget().scope();
         let db = self.api.db(self.options).with_budget(&scope);
-        if self.deletion.spares(&db, &entry).await? {
-            return Ok(false);
-        }
-        db.write(entry.key, Mutation::Delete, Preconditions::default()).await.map(|_| true)
+        self.deletion.delete(&db, entry).await
     }
 }
 

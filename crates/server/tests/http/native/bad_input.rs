@@ -12,6 +12,7 @@ use stator_core::protocol::collect::{CollectRequest, CollectRound};
 use stator_core::protocol::message::{
     AckMode, ExchangeRequest, Purpose, ReadKind, RequestId, ShardMessage,
 };
+use stator_core::protocol::snapshot::MoreRows;
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::Epoch;
 use stator_core::token::Partition;
@@ -36,6 +37,7 @@ fn peer_messages() -> Vec<(&'static str, BytesMut)> {
         key: name.clone(),
         state: state.clone(),
         acks: AckMode::Durable,
+        more_rows: MoreRows::NONE,
     };
     let shard = [
         ("write", replicate(Purpose::Write)),
@@ -43,7 +45,14 @@ fn peer_messages() -> Vec<(&'static str, BytesMut)> {
         ("repair", replicate(Purpose::Repair)),
         (
             "read",
-            ShardMessage::Read { request, epoch, round, key: name.clone(), kind: ReadKind::State },
+            ShardMessage::Read {
+                request,
+                epoch,
+                round,
+                key: name.clone(),
+                kind: ReadKind::State,
+                members: None,
+            },
         ),
         (
             "exchange",

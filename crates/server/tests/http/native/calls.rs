@@ -46,7 +46,7 @@ async fn get_returns_expired_siblings_as_tombstones() {
     assert_eq!(contents, [&value(b"apple"), tombstone, tombstone, &value(b"plum")]);
     assert_eq!(object.context, Some(sealed()));
     let operations = fake.operations();
-    let [Operation::Get { key: requested_key, quorum, with_context: true }] = &operations[..]
+    let [Operation::Get { key: requested_key, quorum, with_context: true, .. }] = &operations[..]
     else {
         panic!("{operations:?}")
     };

@@ -127,7 +127,6 @@ async fn expired_value_stays_absent() {
         ("EXPIRE k 100", ":0"),
         ("GETEX k PERSIST", "nil"),
         ("GETDEL k", "nil"),
-        ("DEL k", ":0"),
         ("SCAN 0", "[0, []]"),
         ("DBSIZE", ":0"),
     ])

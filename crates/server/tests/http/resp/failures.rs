@@ -67,6 +67,7 @@ async fn partial_write_is_indeterminate() {
                 replicas: stator_core::protocol::request::ReplicaCounts::default(),
                 versions: None,
                 row: None,
+                receipt: None,
             },
         )),
         other => panic!("{other:?}"),

@@ -54,6 +54,7 @@ impl FakeStore {
                     replicas: ReplicaCounts::default(),
                     round: stator_core::protocol::collect::CollectRound(0),
                     generation: None,
+                    members: None,
                 }))
             }
             Operation::Put(request) => match &request.value {
@@ -85,6 +86,7 @@ impl FakeStore {
             replicas: ReplicaCounts::default(),
             versions,
             row: None,
+            receipt: None,
         })
     }
 

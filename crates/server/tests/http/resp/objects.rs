@@ -27,7 +27,8 @@ async fn get_returns_context_and_siblings() {
         let line = "STATOR.GET carts alice R 3 pr one QUORUM strict TIMEOUT 70";
         assert_eq!(api.connect().await.call(line).await, expected_reply);
         let operations = fake.operations();
-        let [Operation::Get { key: requested_key, quorum, with_context: true }] = &operations[..]
+        let [Operation::Get { key: requested_key, quorum, with_context: true, .. }] =
+            &operations[..]
         else {
             panic!("{operations:?}")
         };
@@ -73,7 +74,8 @@ async fn delete_uses_context_or_reads_first() {
     assert_eq!(conn.call_args(&["STATOR.DEL", "carts", "alice", "", "R", "1"]).await, SEALED);
     assert_eq!(conn.call(&format!("STATOR.DEL carts alice {SEALED} W 1")).await, SEALED);
     let operations = fake.operations();
-    let [Operation::Delete { key: deleted_key, quorum }, Operation::Put(request)] = &operations[..]
+    let [Operation::Delete { key: deleted_key, quorum, .. }, Operation::Put(request)] =
+        &operations[..]
     else {
         panic!("{operations:?}")
     };

@@ -1,5 +1,5 @@
-//! An update of a collection takes several writes. Whichever of them fails, no empty collection hides a concurrent
-//! write (safety rule 24).
+//! Updates of a collection beside other types, expiries and failures (safety rule 24). Beside older releases, an update
+//! takes several writes. Whichever of them fails, no empty collection hides a concurrent write.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ use stator_db::{Db, Error, Expiry, Mutation, Preconditions, Put, json};
 
 use super::counters::overwrite;
 use super::failing_node::{FailingNode, refuse_index};
-use super::{Drill, SimulatedNode, add, durable_object, in_field, key, run_drill};
+use super::{Drill, SimulatedNode, add, durable_object, in_field, key, run_drill, run_drill_on};
+use crate::release::Release;
 
 fn member(name: &'static str, is_inserted: bool) -> Update {
     Update::Members([(name.into(), is_inserted)].into())
@@ -22,6 +23,16 @@ fn member(name: &'static str, is_inserted: bool) -> Update {
 
 fn field(text: &'static str) -> Update {
     in_field(Update::Set(Document::Register(text.into())))
+}
+
+/// Runs a script before the third data format, when an update can fail between its head and its members.
+fn run_row_by_row(nodes: usize, partitions: u32, script: impl Fn(&mut Drill)) {
+    run_drill_on(Release::Fourth, nodes, partitions, script);
+}
+
+fn run_on_both_paths(nodes: usize, partitions: u32, script: impl Fn(&mut Drill)) {
+    run_row_by_row(nodes, partitions, &script);
+    run_drill(nodes, partitions, &script);
 }
 
 /// Runs an update that may make only `puts` writes.
@@ -58,7 +69,7 @@ fn failed_insertion_does_not_hide_concurrent_put() {
     // The update has a read quorum on the majority's side. On the other it is blind, and can't replace the value.
     for (put_node, update_node, cases) in [(2, 0, &cases[..]), (0, 2, &cases[..3])] {
         let runs: Vec<_> = cases.iter().flat_map(with_puts).collect();
-        run_drill(3, 1, |drill| {
+        run_on_both_paths(3, 1, |drill| {
             for (index, ((earlier, ..), _)) in runs.iter().enumerate() {
                 for update in earlier {
                     drill.update(0, &key_of(index), update.clone(), Expiry::Never);
@@ -100,7 +111,7 @@ fn failed_insertion_does_not_hide_concurrent_type() {
     let others = [(add(1), "1"), (member("new", true), r#"["new"]"#)];
     for bucket in ["default", "redis.0"] {
         for (earlier, (other, value)) in [vec![], emptied.clone()].into_iter().zip(&others) {
-            run_drill(3, 1, |drill| {
+            run_row_by_row(3, 1, |drill| {
                 let (failed, succeeded) = (key(bucket, "failed"), key(bucket, "succeeded"));
                 for update in &earlier {
                     drill.update(0, &failed, update.clone(), Expiry::Never);
@@ -130,7 +141,7 @@ fn failed_change_of_type_keeps_concurrent_members() {
     let cases = [(emptied, vec![field("new")]), (vec![], vec![member("lost", true), field("new")])];
     for bucket in ["default", "redis.0"] {
         for (earlier, failing) in &cases {
-            run_drill(5, 1, |drill| {
+            run_row_by_row(5, 1, |drill| {
                 let key = key(bucket, "key");
                 let nodes = drill.nodes_for(&key);
                 drill.split(&nodes[2..], 60);
@@ -179,7 +190,7 @@ fn emptied_set_does_not_hide_concurrent_map_of_tallies() {
 
 #[test]
 fn new_collection_has_the_expiry_of_its_creator() {
-    run_drill(3, 1, |drill| {
+    run_row_by_row(3, 1, |drill| {
         let soon = Expiry::At(drill.in_seconds(200));
         let [replaced, retyped, deleted] =
             ["replaced", "retyped", "deleted"].map(|name| key("default", name));
@@ -239,7 +250,7 @@ fn members_of_losing_type_do_not_return() {
 
 #[test]
 fn delete_removes_members_of_interrupted_change_of_type() {
-    run_drill(3, 1, |drill| {
+    run_row_by_row(3, 1, |drill| {
         let key = key("redis.0", "key");
         drill.update(0, &key, field("old"), Expiry::Never);
         drill.update(0, &key, Update::Fields([("field".into(), None)].into()), Expiry::Never);
@@ -255,7 +266,7 @@ fn delete_removes_members_of_interrupted_change_of_type() {
 /// The head's write removes the expired value, which a concurrent renewal might have saved.
 #[test]
 fn insertion_that_removed_expired_value_is_not_refused() {
-    run_drill(3, 1, |drill| {
+    run_row_by_row(3, 1, |drill| {
         let key = key("redis.0", "key");
         drill.update(0, &key, add(1), Expiry::At(drill.in_seconds(1)));
         drill.wait(2);
@@ -267,7 +278,7 @@ fn insertion_that_removed_expired_value_is_not_refused() {
 /// The insertion's side has missed the renewal, so the value looks expired there.
 #[test]
 fn failed_insertion_keeps_renewed_plain_value() {
-    run_drill(3, 1, |drill| {
+    run_row_by_row(3, 1, |drill| {
         let keys = ["failed", "succeeded"].map(|name| key("redis.0", name));
         // A tie between two stamps is decided by the actors, so each node has a turn on either side.
         for (renewing, inserting) in [(0, 2), (2, 0)] {
@@ -445,7 +456,7 @@ fn set_that_is_never_empty_keeps_its_expiry() {
 /// The heads are written in the order map, set, map. The map's first field is confirmed last.
 #[test]
 fn confirmation_spares_members_of_concurrent_insertion() {
-    run_drill(3, 1, |drill| {
+    run_row_by_row(3, 1, |drill| {
         let key = key("default", "key");
         let named = |name: &'static str| Update::Fields([(name.into(), Some(add(1)))].into());
         drill.split(&[2], 30);
@@ -480,7 +491,7 @@ fn context_of_delete_spares_the_members_that_survived_it() {
 #[test]
 fn insertion_sets_no_expiry_on_set_that_is_being_replaced() {
     for bucket in ["default", "redis.0"] {
-        run_drill(3, 1, |drill| {
+        run_row_by_row(3, 1, |drill| {
             let key = key(bucket, "key");
             drill.update(0, &key, member("old", true), Expiry::Never);
             let replace = Update::Set(Document::Set(["new".into()].into()));
@@ -652,10 +663,14 @@ fn long_read_returns_no_mix_of_old_and_new_members() {
         let replacement = |names: std::ops::Range<u32>| {
             Update::Set(Document::Set(names.map(|name| name.to_string().into()).collect()))
         };
-        drill.update(0, &set(), replacement(0..10), Expiry::Never);
-        let head = drill.call(0, async move |db| db.get_row(set()).await).expect("read");
-        drill.update(0, &set(), replacement(10..1_100), Expiry::Never);
-        let value = drill.call(0, async move |db| db.load_full_value(&set(), head).await);
-        assert_eq!(value.err(), Some(Error::Contended));
+        // The first set is removed member by member, and the second by a floor.
+        for old in [0..10, 0..300] {
+            drill.write(0, &set(), Mutation::Delete).expect("deleted");
+            drill.update(0, &set(), replacement(old), Expiry::Never);
+            let head = drill.call(0, async move |db| db.get_row(set()).await).expect("read");
+            drill.update(0, &set(), replacement(300..1_400), Expiry::Never);
+            let value = drill.call(0, async move |db| db.load_full_value(&set(), head).await);
+            assert_eq!(value.err(), Some(Error::Contended));
+        }
     });
 }

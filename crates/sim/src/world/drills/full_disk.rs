@@ -7,8 +7,9 @@ use stator_core::protocol::request::{Outcome, RequestError};
 use stator_core::types::{Document, Update};
 use stator_db::{Expiry, Mutation, Put, json};
 
-use super::{Drill, add, in_field, key, run_drill};
+use super::{Drill, add, in_field, key, run_drill, run_drill_on};
 use crate::inspect::durable_object;
+use crate::release::Release;
 
 pub(super) fn fill_disks(drill: &mut Drill, level: DiskLevel) {
     for node in drill.world.live_members() {
@@ -18,10 +19,13 @@ pub(super) fn fill_disks(drill: &mut Drill, level: DiskLevel) {
 
 #[test]
 fn refused_typed_put_keeps_old_value() {
-    for (full_disks, nested_members, has_context) in
-        [(0, 1_001, true), (4, 1, true), (3, 1, true), (3, 1, false)]
-    {
-        run_drill(4, 1, |drill| {
+    // A command is atomic, so it can be indeterminate like any put if only its minter has room. Separate rows can't.
+    let cases =
+        [(0, 1_001, true), (4, 1, true), (4, 1, false)].map(|case| (Release::Current, case));
+    let row_by_row = [(0, 1_001, true), (4, 1, true), (3, 1, true), (3, 1, false)];
+    let cases = cases.into_iter().chain(row_by_row.map(|case| (Release::Fourth, case)));
+    for (release, (full_disks, nested_members, has_context)) in cases {
+        run_drill_on(release, 4, 1, |drill| {
             let key = key("default", "map");
             drill.update(0, &key, in_field(add(1)), Expiry::Never);
             let old_value = drill.get(0, &key);
@@ -41,6 +45,21 @@ fn refused_typed_put_keeps_old_value() {
             assert_eq!(drill.get(0, &key), old_value);
         });
     }
+}
+
+#[test]
+fn replacement_that_full_replicas_refuse_is_whole_where_it_was_minted() {
+    run_drill(3, 1, |drill| {
+        let key = key("default", "map");
+        drill.update(0, &key, in_field(add(1)), Expiry::Never);
+        for node in [1, 2] {
+            drill.world.broadcast_to_shards(node, &Input::Disk(DiskLevel::Reserve));
+        }
+        let map = Document::Map([("new".into(), Document::Flag(true))].into());
+        let result = drill.write(0, &key, Mutation::Update(Update::Set(map), Expiry::Never));
+        assert_eq!(result.map_err(|error| error.outcome()), Err(Outcome::Indeterminate));
+        assert_eq!(drill.get(0, &key).as_deref(), Ok(r#"{"new":true}"#));
+    });
 }
 
 #[test]

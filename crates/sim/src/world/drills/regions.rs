@@ -286,7 +286,8 @@ fn confirmation_spares_a_concurrent_write() {
         drill.set(3, &cart, "pear", Expiry::Never);
         remove(drill, &cart);
         drill.wait(90);
-        assert_eq!(drill.get(0, &session).as_deref(), Ok("ann"));
+        // A renewal is no write of its own, so the sign-out wins although the session only looked expired.
+        assert_eq!(drill.get(0, &session).as_deref(), Ok(""));
         assert_eq!(drill.get(0, &cart).as_deref(), Ok("pear"));
     });
 }

@@ -69,7 +69,9 @@ fn renewals_beyond_a_split_lose_to_any_delete_or_put() {
     for bucket in BUCKETS {
         run_drill(3, 1, |drill| {
             let keys = ["deleted", "taken", "replaced"].map(|name| key(bucket, name));
-            keys.iter().for_each(|key| sign_in(drill, 0, key, 60));
+            for key in &keys {
+                sign_in(drill, 0, key, 60);
+            }
             drill.split(&[0], 20);
             let [deleted, taken, replaced] = keys.clone();
             let writes = async move |db: Db<'_>| {

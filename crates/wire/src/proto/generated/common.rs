@@ -9,7 +9,7 @@ pub(crate) struct RefusalMessage {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub(crate) struct ContentMessage {
-    #[prost(oneof = "content_message::Kind", tags = "1, 2, 3")]
+    #[prost(oneof = "content_message::Kind", tags = "1, 2, 3, 4")]
     pub(crate) kind: ::core::option::Option<content_message::Kind>,
 }
 /// Nested message and enum types in `ContentMessage`.
@@ -22,6 +22,8 @@ pub(crate) mod content_message {
         Tombstone(()),
         #[prost(bytes, tag = "3")]
         Typed(::prost::bytes::Bytes),
+        #[prost(bytes, tag = "4")]
+        Command(::prost::bytes::Bytes),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]

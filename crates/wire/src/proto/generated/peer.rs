@@ -125,6 +125,8 @@ pub(crate) struct Replicate {
     pub(crate) round: u64,
     #[prost(uint32, tag = "10")]
     pub(crate) level: u32,
+    #[prost(bytes = "bytes", tag = "11")]
+    pub(crate) more_rows: ::prost::bytes::Bytes,
     #[prost(oneof = "replicate::Purpose", tags = "8, 9")]
     pub(crate) purpose: ::core::option::Option<replicate::Purpose>,
 }
@@ -188,6 +190,8 @@ pub(crate) struct Read {
     pub(crate) level: u32,
     #[prost(uint64, tag = "7")]
     pub(crate) round: u64,
+    #[prost(bytes = "bytes", optional, tag = "8")]
+    pub(crate) members: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct ReadResponseMessage {
@@ -195,7 +199,7 @@ pub(crate) struct ReadResponseMessage {
     pub(crate) request: u64,
     #[prost(uint64, tag = "7")]
     pub(crate) round: u64,
-    #[prost(oneof = "read_response_message::Response", tags = "2, 3, 4, 5, 6, 8")]
+    #[prost(oneof = "read_response_message::Response", tags = "2, 3, 4, 5, 6, 8, 9")]
     pub(crate) response: ::core::option::Option<read_response_message::Response>,
 }
 /// Nested message and enum types in `ReadResponseMessage`.
@@ -214,6 +218,8 @@ pub(crate) mod read_response_message {
         Unknown(()),
         #[prost(message, tag = "8")]
         Behind(super::EpochMessage),
+        #[prost(bytes, tag = "9")]
+        Snapshot(::prost::bytes::Bytes),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -233,6 +239,8 @@ pub(crate) struct ForwardPut {
 pub(crate) struct PutResultMessage {
     #[prost(fixed64, tag = "1")]
     pub(crate) request: u64,
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub(crate) receipt: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(oneof = "put_result_message::Result", tags = "2, 3")]
     pub(crate) result: ::core::option::Option<put_result_message::Result>,
 }

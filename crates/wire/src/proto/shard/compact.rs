@@ -14,6 +14,8 @@
 //!            | 8 request number ballot
 //!            | 9 request number round level next-ballot key state         an accept
 //!            | 10 request number                                          accepted
+//!            | 11 request round level kind key count key…                 a read of members; of all if count is 0
+//!            | 12 request round level acks key state count (key state)…   a command's rows
 //! key        = length, the store key
 //! state      = length, bytes, manifest
 //! manifest   = 0 | 1 digest tree-sum values | 2 digest tree-sum values superseded-digest
@@ -21,9 +23,10 @@
 //! ```
 //!
 //! The leading 0 is unambiguous, because protobuf has no field 0. `request` and `draw` are 8-byte
-//! little-endian integers, and all other numbers are LEB128. The format is not extensible, so a message that
-//! uses a new field must be sent as protobuf.
+//! little-endian integers, and all other numbers are LEB128. A record can't be extended. Records 11 and 12 are only sent
+//! once all members have the third data format.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -34,6 +37,7 @@ use stator_core::object::{Ballot, ObjectDigest, ObjectKey, StoreKey, take_varint
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::mark::Mark;
 use stator_core::protocol::message::{Purpose, ReadResponse, RequestId, ShardMessage};
+use stator_core::protocol::snapshot::{MemberQuery, MoreRows};
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::Epoch;
 use stator_core::strong::{EncodedStrong, PaxosRequest, PaxosResponse};
@@ -55,6 +59,8 @@ const READ_BALLOT: u8 = 7;
 const BALLOT: u8 = 8;
 const ACCEPT: u8 = 9;
 const ACCEPTED: u8 = 10;
+const READ_MEMBERS: u8 = 11;
+const REPLICATE_ROWS: u8 = 12;
 
 /// Values shared by a batch's messages. Each is written only when it changes, usually once.
 #[derive(Clone, Copy, Debug, Default)]
@@ -68,7 +74,11 @@ pub(crate) struct Header {
 pub(crate) fn state_bytes(message: &ShardMessage) -> Option<usize> {
     let unless_hashed = |key: &ObjectKey, bytes| (!key.store_key().is_hashed()).then_some(bytes);
     match message {
-        ShardMessage::Read { key, .. } => unless_hashed(key, 0),
+        ShardMessage::Read { key, members: None, .. } => unless_hashed(key, 0),
+        ShardMessage::Read { key, members: Some(members), .. } => {
+            let row_bytes = |key: &ObjectKey| unless_hashed(key, key.store_key().as_bytes().len());
+            std::iter::once(key).chain(members.keys()).map(row_bytes).sum()
+        }
         ShardMessage::ReadResponse { response: ReadResponse::Digest(Some(_)), .. }
         | ShardMessage::Replicated {
             hint_owner: None, service_time: Some(_), stage: Ok(_), ..
@@ -76,8 +86,11 @@ pub(crate) fn state_bytes(message: &ShardMessage) -> Option<usize> {
         ShardMessage::ReadResponse { response: ReadResponse::State(Some(state)), .. } => {
             Some(state.as_bytes().len())
         }
-        ShardMessage::Replicate { purpose: Purpose::Write, key, state, .. } => {
-            unless_hashed(key, state.as_bytes().len())
+        ShardMessage::Replicate { purpose: Purpose::Write, key, state, more_rows, .. } => {
+            let first = unless_hashed(key, state.as_bytes().len())?;
+            more_rows.as_slice().iter().try_fold(first, |sum, (key, state)| {
+                unless_hashed(key, sum + key.store_key().as_bytes().len() + state.as_bytes().len())
+            })
         }
         ShardMessage::Paxos { key, body, .. } => match &**body {
             PaxosRequest::ReadBallot => unless_hashed(key, 0),
@@ -98,9 +111,16 @@ pub(crate) fn state_bytes(message: &ShardMessage) -> Option<usize> {
 pub(crate) fn encode(message: &ShardMessage, header: &mut Header, out: &mut BytesMut) {
     let mut out = Writer { header, out };
     match message {
-        ShardMessage::Read { request, epoch, round, key, kind } => {
-            out.ring(epoch.ring).head(READ, *request).varint(round.0);
+        ShardMessage::Read { request, epoch, round, key, members, kind } => {
+            let record = if members.is_some() { READ_MEMBERS } else { READ };
+            out.ring(epoch.ring).head(record, *request).varint(round.0);
             out.codes(epoch.level, *kind).key(key);
+            if let Some(members) = members {
+                out.varint(members.keys().len() as u64);
+                for key in members.keys() {
+                    out.key(key);
+                }
+            }
         }
         ShardMessage::ReadResponse {
             request,
@@ -116,9 +136,16 @@ pub(crate) fn encode(message: &ShardMessage, header: &mut Header, out: &mut Byte
         } => {
             out.head(STATE, *request).varint(round.0).state(state);
         }
-        ShardMessage::Replicate { request, epoch, round, key, state, acks, .. } => {
-            out.ring(epoch.ring).head(REPLICATE, *request).varint(round.0);
+        ShardMessage::Replicate { request, epoch, round, key, state, more_rows, acks, .. } => {
+            let record = if more_rows.is_empty() { REPLICATE } else { REPLICATE_ROWS };
+            out.ring(epoch.ring).head(record, *request).varint(round.0);
             out.codes(epoch.level, *acks).key(key).state(state);
+            if !more_rows.is_empty() {
+                out.varint(more_rows.as_slice().len() as u64);
+                for (key, state) in more_rows.as_slice() {
+                    out.key(key).state(state);
+                }
+            }
         }
         ShardMessage::Replicated {
             request,
@@ -274,14 +301,15 @@ impl Reader<'_> {
             }
         };
         let request = RequestId::from_bits(u64::from_le_bytes(self.fixed()?));
-        if kind >= READ_BALLOT {
+        if (READ_BALLOT..=ACCEPTED).contains(&kind) {
             return self.strong(kind, request);
         }
         let round = CollectRound(self.varint()?);
         Some(match kind {
-            READ => {
-                let (epoch, kind) = (self.epoch()?, self.code()?);
-                ShardMessage::Read { request, epoch, round, key: self.key()?, kind }
+            READ | READ_MEMBERS => {
+                let (epoch, read_kind, key) = (self.epoch()?, self.code()?, self.key()?);
+                let members = if kind == READ { None } else { Some(self.member_query()?) };
+                ShardMessage::Read { request, epoch, round, key, members, kind: read_kind }
             }
             DIGEST => {
                 let response = ReadResponse::Digest(Some(ObjectDigest::new(self.fixed()?)));
@@ -291,12 +319,22 @@ impl Reader<'_> {
                 let response = ReadResponse::State(Some(self.state()?));
                 ShardMessage::ReadResponse { request, round, response }
             }
-            REPLICATE => {
+            REPLICATE | REPLICATE_ROWS => {
                 let (epoch, acks, key) = (self.epoch()?, self.code()?, self.key()?);
                 let (purpose, state) = (Purpose::Write, self.state()?);
-                ShardMessage::Replicate { request, epoch, round, purpose, key, state, acks }
+                let more_rows = if kind == REPLICATE { MoreRows::NONE } else { self.more_rows()? };
+                ShardMessage::Replicate {
+                    request,
+                    epoch,
+                    round,
+                    purpose,
+                    key,
+                    state,
+                    more_rows,
+                    acks,
+                }
             }
-            _ => {
+            REPLICATED => {
                 let (stage, mark) = (Ok(self.code()?), self.header.mark);
                 let service_time = Some(Duration::from_micros(self.varint()?));
                 ShardMessage::Replicated {
@@ -308,7 +346,18 @@ impl Reader<'_> {
                     mark,
                 }
             }
+            _ => return None,
         })
+    }
+
+    fn member_query(&mut self) -> Option<Arc<MemberQuery>> {
+        let keys = (0..self.varint()?).map(|_| self.key()).collect::<Option<_>>()?;
+        Some(Arc::new(MemberQuery::from_keys(keys)))
+    }
+
+    fn more_rows(&mut self) -> Option<MoreRows> {
+        let rows = (0..self.varint()?).map(|_| Some((self.key()?, self.state()?)));
+        rows.collect::<Option<_>>().map(MoreRows::new)
     }
 
     fn strong(&mut self, kind: u8, request: RequestId) -> Option<ShardMessage> {

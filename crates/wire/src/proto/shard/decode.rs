@@ -2,6 +2,7 @@
 //!
 //! Keys, states and values share the bytes of their frame.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use stator_core::encoded::EncodedState;
@@ -10,11 +11,14 @@ use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::message::{
     Purpose, ReadResponse, ReplicateRefusal, RequestId, ShardMessage,
 };
+use stator_core::protocol::request::PutResponse;
+use stator_core::protocol::snapshot::{MemberQuery, MoreRows, Snapshot};
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::Epoch;
+use stator_core::types::Receipt;
 
 use super::super::code::{BEHIND_CODE, Code, decode_refusal};
-use super::super::field::{digest, known_kind, object_key, required};
+use super::super::field::{decoded, digest, known_kind, object_key, required};
 use super::super::generated::peer::{
     ShardFrame, put_result_message::Result as PutResult, read_response_message::Response,
     replicate::Purpose as PurposeKind, replicated::Stage, shard_frame::Kind as ShardKind,
@@ -38,6 +42,7 @@ impl TryFrom<ShardFrame> for ShardMessage {
                 },
                 key: object_key("replicate.key", message.bucket, message.key)?,
                 state: EncodedState::from_bytes(message.state),
+                more_rows: decoded("replicate.more_rows", MoreRows::decode(message.more_rows))?,
                 acks: Code::from_code("replicate.acks", message.acks)?,
             },
             ShardKind::Replicated(message) => Self::Replicated {
@@ -60,6 +65,11 @@ impl TryFrom<ShardFrame> for ShardMessage {
                 epoch: decode_epoch(message.ring, message.level)?,
                 round: CollectRound(message.round),
                 key: object_key("read.key", message.bucket, message.key)?,
+                members: decoded(
+                    "read.members",
+                    message.members.map(MemberQuery::decode).transpose(),
+                )?
+                .map(Arc::new),
                 kind: Code::from_code("read.kind", message.kind)?,
             },
             ShardKind::ReadResponse(message) => Self::ReadResponse {
@@ -78,7 +88,11 @@ impl TryFrom<ShardFrame> for ShardMessage {
             ShardKind::PutResponse(message) => Self::PutResponse {
                 request: RequestId::from_bits(message.request),
                 result: match known_kind("put_response.result", message.result)? {
-                    PutResult::Written(response) => Ok(response.try_into()?),
+                    PutResult::Written(response) => {
+                        let receipt = message.receipt.map(Receipt::decode).transpose();
+                        let receipt = decoded("put_response.receipt", receipt)?.map(Arc::new);
+                        Ok(PutResponse { receipt, ..response.try_into()? })
+                    }
                     PutResult::Failed(error) => Err(error.try_into()?),
                 },
             },
@@ -89,7 +103,7 @@ impl TryFrom<ShardFrame> for ShardMessage {
             },
             ShardKind::ListResponse(message) => Self::ListResponse {
                 request: RequestId::from_bits(message.request),
-                page: message.page.map(TryInto::try_into).transpose()?,
+                page: message.page.map(TryInto::try_into).transpose()?.map(Box::new),
             },
             ShardKind::Probe(message) => message.into(),
             ShardKind::ProbeResponse(message) => message.into(),
@@ -120,6 +134,10 @@ impl TryFrom<Response> for ReadResponse {
         Ok(match response {
             Response::State(state) => Self::State(Some(EncodedState::from_bytes(state))),
             Response::NoState(()) => Self::State(None),
+            Response::Snapshot(bytes) => Self::Snapshot(Arc::new(decoded(
+                "read_response.snapshot",
+                Snapshot::decode(bytes),
+            )?)),
             Response::Digest(bytes) => Self::Digest(Some(digest("read_response.digest", &bytes)?)),
             Response::NoDigest(()) => Self::Digest(None),
             Response::Unknown(()) => Self::Unknown,

@@ -30,6 +30,7 @@ use stator_core::protocol::request::{
     ListEntry, ListPage, ListPosition, ListRequest, MemberListing, NewValue, Precedence,
     PutRequest, PutResponse, ReplicaCounts, RequestError,
 };
+use stator_core::protocol::snapshot::MoreRows;
 use stator_core::quorum::{ImpossibleQuorum, Level, QuorumMode, QuorumSettings};
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::{Epoch, MoveLevel};
@@ -208,7 +209,13 @@ pub(super) fn put_response() -> impl Strategy<Value = PutResponse> {
     let versions = (any::<u32>(), any::<u32>())
         .prop_map(|(values, deletions)| VersionCounts { values, deletions }.if_multiple());
     (sealed_context(), replica_counts(), versions, option::of(bytes(40))).prop_map(
-        |(context, replicas, versions, row)| PutResponse { context, replicas, versions, row },
+        |(context, replicas, versions, row)| PutResponse {
+            context,
+            replicas,
+            versions,
+            row,
+            receipt: None,
+        },
     )
 }
 
@@ -395,6 +402,7 @@ pub(super) fn shard_message() -> BoxedStrategy<ShardMessage> {
                 key,
                 state: EncodedState::from_state(&state),
                 acks,
+                more_rows: MoreRows::NONE
             }
         ),
         (request(), round(), option::of(node()), option::of(any::<u64>()), stage, mark()).prop_map(
@@ -414,6 +422,7 @@ pub(super) fn shard_message() -> BoxedStrategy<ShardMessage> {
                 round,
                 key,
                 kind,
+                members: None
             }
         ),
         (request(), round(), read_response()).prop_map(|(request, round, response)| {
@@ -480,8 +489,9 @@ pub(super) fn shard_message() -> BoxedStrategy<ShardMessage> {
         (request(), epoch(), list_request()).prop_map(|(request, epoch, body)| {
             ShardMessage::List { request, epoch, body: Box::new(body) }
         }),
-        (request(), option::of(list_page()))
-            .prop_map(|(request, page)| ShardMessage::ListResponse { request, page }),
+        (request(), option::of(list_page())).prop_map(|(request, page)| {
+            ShardMessage::ListResponse { request, page: page.map(Box::new) }
+        }),
         super::strong::message(),
         changes_message(),
     ]

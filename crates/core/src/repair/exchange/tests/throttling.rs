@@ -55,6 +55,7 @@ fn run_gets(world: &mut World, gets: u64, latency: Duration) {
                 key: object("key"),
                 quorum: QuorumSettings::default(),
                 with_context: true,
+                members: None,
             },
             deadline: Deadline::after(started_at, Duration::from_secs(5)),
         };

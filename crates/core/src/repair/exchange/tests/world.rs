@@ -19,6 +19,7 @@ use crate::protocol::message::{
     ReplicateRefusal, RequestId, ShardMessage,
 };
 use crate::protocol::observe::Observation;
+use crate::protocol::snapshot::MoreRows;
 use crate::protocol::status::ShardStatus;
 use crate::protocol::store::{Batch, Keyspace};
 use crate::random::Random;
@@ -227,7 +228,8 @@ impl World {
     pub(crate) fn read(&mut self, id: NodeId, epoch: Epoch) -> ReadResponse {
         let (request, key, round) =
             (RequestId::new(0, 1), object("key 1"), CollectRound::default());
-        let message = ShardMessage::Read { request, epoch, round, key, kind: ReadKind::State };
+        let message =
+            ShardMessage::Read { request, epoch, round, key, kind: ReadKind::State, members: None };
         let response =
             self.inject(node(9), id, message).into_iter().find_map(|message| match message {
                 ShardMessage::ReadResponse { response, .. } => Some(response),
@@ -253,6 +255,7 @@ impl World {
             key: object(name),
             state: state.clone(),
             acks: AckMode::ReceivedAndDurable,
+            more_rows: MoreRows::NONE,
         };
         self.inject(node(9), to, message).into_iter().find_map(|message| match message {
             ShardMessage::Replicated { stage, .. } => Some(stage),

@@ -1,0 +1,159 @@
+//! Turns the reads of a delete into its write (safety rule 24).
+//!
+//! ```text
+//! a plain value or a counter:  read the row -> write a tombstone or a marker
+//! a collection:                read the head -> read all members -> remove them in one command, or else set a floor
+//! ```
+//!
+//! A delete whose context lists members skips the first read.
+
+use std::sync::Arc;
+
+use super::Shard;
+use crate::coordinator::get::GetRequest;
+use crate::coordinator::postponed::{MAX_BACKOFF, Postponed, PostponedRequest};
+use crate::coordinator::start::start_get;
+use crate::coordinator::{
+    DeleteRequest, ExactDelete, GetOrigin, PutOrigin, ReadFailure, Reader, RequestInfo,
+};
+use crate::feature::DataFormat;
+use crate::object::context::{Context, SealedContext};
+use crate::protocol::effect::DiskLevel;
+use crate::protocol::request::{
+    ClientRequestId, GetResponse, NewValue, Operation, Precedence, PutRequest,
+};
+use crate::protocol::snapshot::MemberQuery;
+use crate::quorum::{Level, QuorumMode, QuorumSettings};
+use crate::ring::RingVersion;
+use crate::step::Env;
+use crate::time::Deadline;
+use crate::types::{Change, Head, Removal, RemovalPlan, deleted_runs};
+
+/// Whether a put is a delete whose context lists the members of a collection.
+pub(super) fn deletes_members(put: &PutRequest) -> bool {
+    matches!(put.value, NewValue::Tombstone)
+        && put.context.as_ref().is_some_and(SealedContext::lists_members)
+}
+
+/// The reads of an exact delete leave half of its time to the floor.
+fn read_deadline(info: &RequestInfo) -> Deadline {
+    info.deadline_after_eighths(4)
+}
+
+impl Shard {
+    /// Continues a delete without a context.
+    pub(super) fn on_head_for_delete(
+        &mut self,
+        info: RequestInfo,
+        DeleteRequest { client, key, quorum, is_bulk }: DeleteRequest,
+        read: GetResponse,
+        env: &mut Env<'_>,
+    ) {
+        let head = Head::from_state(&read.state);
+        // A plain tombstone from a stale replica would erase the totals that earlier deletes recorded.
+        let is_typed = head.value.is_some() || deleted_runs(&read.state).next().is_some();
+        let (value, context) = if is_typed {
+            (NewValue::Typed(Box::new(Change::delete(read.seen()))), None)
+        } else {
+            (NewValue::Tombstone, read.context)
+        };
+        let fallback = PutRequest { key, context, value, quorum, precedence: Precedence::Newest };
+        if is_bulk || head.container(env.now.wall).is_none() {
+            return self.write_delete(&info, client, fallback, env);
+        }
+        let delete = ExactDelete { info, client, context: None, fallback, reads_all: false };
+        self.read_members(Box::new(delete), env);
+    }
+
+    /// Starts a put for which [`deletes_members`] holds.
+    pub(super) fn delete_listed_members(
+        &mut self,
+        info: RequestInfo,
+        client: ClientRequestId,
+        put: PutRequest,
+        env: &mut Env<'_>,
+    ) {
+        let open = |sealed| self.config.sealer.open(&put.key, sealed).ok();
+        let context: Option<Context> = put.context.as_ref().and_then(open);
+        if context.is_none() {
+            // The write reports what is wrong with it.
+            return self.write_delete(&info, client, put, env);
+        }
+        let delete = ExactDelete { info, client, context, fallback: put, reads_all: false };
+        self.read_members(Box::new(delete), env);
+    }
+
+    fn read_members(&mut self, delete: Box<ExactDelete>, env: &mut Env<'_>) {
+        let deadline = read_deadline(&delete.info);
+        if self.shared.view.common_format < DataFormat::THIRD
+            || self.shared.disk >= DiskLevel::Reserve
+            || deadline.is_expired(env.now.instant)
+        {
+            return self.write_delete(&delete.info, delete.client, delete.fallback, env);
+        }
+        let PutRequest { key, quorum, .. } = &delete.fallback;
+        let r = if delete.reads_all { Some(Level::All) } else { quorum.r };
+        let request = GetRequest {
+            key: key.clone(),
+            members: Some(Arc::new(MemberQuery::All)),
+            // Otherwise a fallback could answer for a primary that is only slow.
+            quorum: QuorumSettings { r, mode: Some(QuorumMode::Strict), ..*quorum },
+        };
+        let info =
+            RequestInfo { id: self.shared.ids.next(), started_at: env.now.instant, deadline };
+        let origin = GetOrigin::Write(Reader::Delete(delete.clone()));
+        let started =
+            self.start_machine(info.id, env, |ring, cx| start_get(info, origin, request, ring, cx));
+        if let Err(error) = started {
+            let is_transient = self.is_transient(&error, RingVersion::NONE);
+            self.on_members_for_delete(delete, Err(ReadFailure { error, is_transient }), env);
+        }
+    }
+
+    pub(super) fn on_members_for_delete(
+        &mut self,
+        mut delete: Box<ExactDelete>,
+        result: Result<Box<GetResponse>, ReadFailure>,
+        env: &mut Env<'_>,
+    ) {
+        let has_time = read_deadline(&delete.info).remaining(env.now.instant) > MAX_BACKOFF;
+        let plan = match result {
+            Ok(read) => read.member_rows().map_or(RemovalPlan::Floor, |page| {
+                Removal::plan(read.seen(), page, delete.context.as_ref(), env.now.wall)
+            }),
+            Err(ReadFailure { error, is_transient: true }) if has_time => {
+                let ExactDelete { info, client, context, fallback: put, .. } = *delete;
+                let operation = match context {
+                    Some(_) => Operation::Put(Box::new(put)),
+                    None => Operation::Delete { key: put.key, quorum: put.quorum, is_bulk: false },
+                };
+                let request = PostponedRequest::Read(client, operation);
+                let ring = RingVersion::NONE;
+                return self.postpone(Postponed { info, request, ring, error }, env);
+            }
+            Err(_) => RemovalPlan::Floor,
+        };
+        let put = match plan {
+            RemovalPlan::Exact(removal) => {
+                let value = NewValue::Command(Box::new(removal.into_command()));
+                PutRequest { value, ..delete.fallback }
+            }
+            RemovalPlan::Behind if !delete.reads_all => {
+                delete.reads_all = true;
+                return self.read_members(delete, env);
+            }
+            RemovalPlan::Behind | RemovalPlan::Floor => delete.fallback,
+        };
+        self.write_delete(&delete.info, delete.client, put, env);
+    }
+
+    fn write_delete(
+        &mut self,
+        info: &RequestInfo,
+        client: ClientRequestId,
+        put: PutRequest,
+        env: &mut Env<'_>,
+    ) {
+        self.admit_put(PutOrigin::Client(client), RingVersion::NONE, put, info.deadline, env);
+    }
+}

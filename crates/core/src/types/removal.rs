@@ -1,0 +1,188 @@
+//! Plans an exact delete, which removes a collection's members from their own rows (safety rule 24).
+//!
+//! A floor deletes any number of members in constant time, but also concurrent ones that its writer never saw. So it is
+//! only the fallback: for a large collection, and for a head with several types.
+
+use std::sync::Arc;
+
+use xxhash_rust::xxh3::Xxh3;
+
+use super::row::Row;
+use super::{Change, Command, Deletion, Edit, Head, MAX_SMALL_MEMBERS, Seen, member_value};
+use crate::object::context::{Context, MemberFingerprint};
+use crate::object::{Cell, ConflictRule, Container, Entry, ObjectKey, ObjectState};
+use crate::time::{Stamp, WallTime};
+
+/// The longest name in a small collection. A nearly full disk has no room for removals with longer keys.
+const MAX_SMALL_NAME_BYTES: usize = 1024;
+
+/// The most rows that one removal has, and the size of their keys. It must be a single command: in between two parts, a
+/// repeated rename would copy the rest over its complete target.
+const MAX_ROWS: usize = 4096;
+const MAX_KEY_BYTES: usize = 4 << 20;
+
+/// The rows of a collection that a delete has read.
+#[derive(Clone, Debug)]
+pub struct Removal {
+    /// The head as it was read.
+    pub head: Seen,
+    pub deletion: Deletion,
+    pub members: Vec<(ObjectKey, Change)>,
+    key_bytes: usize,
+    floor: Stamp,
+    /// Whether an earlier delete has already removed the head's type.
+    is_repeated: bool,
+}
+
+#[derive(Debug)]
+pub enum RemovalPlan {
+    Exact(Box<Removal>),
+    /// The context has seen writes that the read has missed. Its fingerprints can't remove those.
+    Behind,
+    Floor,
+}
+
+impl Removal {
+    /// Starts with no members. Returns `None` unless the head is that of one collection and nothing else.
+    pub fn new(read: Seen, wall: WallTime) -> Option<Self> {
+        let head = Head::from_state(&read.state);
+        let container = head.container(wall)?;
+        let is_other = |entry: &Entry| entry.cell.is_value() && entry.cell != Cell::Head(container);
+        if read.state.entries().iter().any(is_other) {
+            return None;
+        }
+        let covered = read.state.vector().clone();
+        Some(Self {
+            head: read,
+            deletion: Deletion { container, covered, spares_members: false },
+            members: Vec::new(),
+            key_bytes: 0,
+            floor: head.floor,
+            is_repeated: head.is_deleted,
+        })
+    }
+
+    /// Plans the delete of a collection whose member rows are all in `page`. With a context, it spares the members that
+    /// have changed since.
+    pub fn plan<'a>(
+        head: Seen,
+        page: impl Iterator<Item = (&'a ObjectKey, &'a ObjectState)> + Clone,
+        context: Option<&Context>,
+        wall: WallTime,
+    ) -> RemovalPlan {
+        if context.is_some_and(|context| !head.state.vector().includes(&context.vector)) {
+            return RemovalPlan::Behind;
+        }
+        let Some(mut removal) = Self::new(head, wall) else { return RemovalPlan::Floor };
+        let container = removal.deletion.container;
+        let floor = removal.floor;
+        if !is_small(live_members(page.clone(), container, floor)) {
+            return RemovalPlan::Floor;
+        }
+        let listed = context.map(|context| context.members.as_deref().unwrap_or_default());
+        for (key, row) in page {
+            let is_spared = listed.is_some_and(|listed| {
+                is_live(key, row, container, floor)
+                    && listed.binary_search(&fingerprint(key, row, floor)).is_err()
+            });
+            if is_spared {
+                removal.deletion.spares_members = true;
+            } else {
+                removal.add_row(key, row);
+            }
+        }
+        if !removal.fits_one_command() {
+            return RemovalPlan::Floor;
+        }
+        if let Some(context) = context {
+            removal.deletion.covered = context.vector.clone();
+        }
+        RemovalPlan::Exact(Box::new(removal))
+    }
+
+    /// Removes a member's row as it was read.
+    pub fn add_row(&mut self, key: &ObjectKey, row: &ObjectState) {
+        let mut seen = Seen { state: ObjectState::default(), ..self.head };
+        let mut edits = Vec::new();
+        if is_live(key, row, self.deletion.container, self.floor) {
+            edits.push(Edit::Remove(Box::new(row.versions_and_counts())));
+        } else if member_value(row, Stamp::default()).is_none() {
+            // Perhaps only one replica has this removal. The member would return after the delete, if that one fails.
+            seen.state = row.clone();
+        } else {
+            return;
+        }
+        let head_stamps = Some((self.floor, Stamp::default()));
+        let change = Change { seen: Some(seen), head_stamps, edits, ..Change::default() };
+        self.members.push((key.clone(), change));
+        self.key_bytes += key.counted_bytes() as usize;
+    }
+
+    pub const fn fits_one_command(&self) -> bool {
+        self.members.len() <= MAX_ROWS && self.key_bytes <= MAX_KEY_BYTES
+    }
+
+    pub fn into_command(self) -> Command {
+        let is_done = self.is_repeated && self.members.iter().all(|(_, row)| row.edits.is_empty());
+        let edits = if is_done { Vec::new() } else { vec![Edit::Delete(Box::new(self.deletion))] };
+        let head = Change { seen: Some(self.head), edits, ..Change::default() };
+        Command { head: Some(head), members: self.members, is_delete: true, ..Command::default() }
+    }
+}
+
+/// The members for the context of a read, or `None` unless it is a small collection in a bucket with siblings.
+pub fn member_fingerprints<'a>(
+    row: &ObjectState,
+    page: impl Iterator<Item = (&'a ObjectKey, &'a ObjectState)> + Clone,
+    wall: WallTime,
+) -> Option<Arc<[MemberFingerprint]>> {
+    let head = Head::from_state(row);
+    let container = head.container(wall).filter(|_| row.rule() == ConflictRule::Siblings)?;
+    let members = live_members(page, container, head.floor);
+    if !is_small(members.clone()) {
+        return None;
+    }
+    let mut fingerprints: Vec<_> =
+        members.map(|(key, row)| fingerprint(key, row, head.floor)).collect();
+    fingerprints.sort_unstable();
+    Some(fingerprints.into())
+}
+
+fn is_live(key: &ObjectKey, row: &ObjectState, container: Container, floor: Stamp) -> bool {
+    key.member().is_some_and(|(own, _)| own == container)
+        && Row::new(row, Some(floor)).live_entries().next().is_some()
+}
+
+fn live_members<'a>(
+    page: impl Iterator<Item = (&'a ObjectKey, &'a ObjectState)> + Clone,
+    container: Container,
+    floor: Stamp,
+) -> impl Iterator<Item = (&'a ObjectKey, &'a ObjectState)> + Clone {
+    page.filter(move |(key, row)| is_live(key, row, container, floor))
+}
+
+fn is_small<'a>(members: impl Iterator<Item = (&'a ObjectKey, &'a ObjectState)>) -> bool {
+    let mut names = members.filter_map(|(key, _)| key.member()).map(|(_, name)| name).enumerate();
+    names.all(|(index, name)| index < MAX_SMALL_MEMBERS && name.len() <= MAX_SMALL_NAME_BYTES)
+}
+
+/// Hashes a member's name and dots. A round folds counts under new dots, so these contribute their sum, and their newest
+/// stamp. Without the stamp, a repeated checkout would also remove an item that was added again with the same count.
+fn fingerprint(key: &ObjectKey, state: &ObjectState, floor: Stamp) -> MemberFingerprint {
+    let row = Row::new(state, Some(floor));
+    let mut hasher = Xxh3::new();
+    hasher.update(&key.token().get().to_be_bytes());
+    let mut counted_at = Stamp::default();
+    for entry in row.live_entries() {
+        if matches!(entry.cell, Cell::Count(_)) {
+            counted_at = counted_at.max(entry.stamp);
+        } else {
+            hasher.update(&entry.dot.actor.get().to_be_bytes());
+            hasher.update(&entry.dot.counter.to_be_bytes());
+        }
+    }
+    hasher.update(&counted_at.to_bits().to_be_bytes());
+    hasher.update(&row.sum(row.live_entries()).unwrap_or_default().0.to_be_bytes());
+    let [_, _, bytes @ ..] = hasher.digest().to_be_bytes();
+    MemberFingerprint(bytes)
+}
