@@ -24,6 +24,7 @@ mod region_clocks;
 mod regions;
 mod renewals;
 mod rescue;
+mod shared_collections;
 mod upgrade;
 
 use std::cell::Cell;

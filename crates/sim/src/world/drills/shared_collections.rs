@@ -1,0 +1,378 @@
+//! Clients that race on one collection: commands are atomic, and a delete removes only what it has read (rule 24).
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, join_all};
+use stator_core::object::ObjectKey;
+use stator_core::protocol::request::{ClientResult, Operation};
+use stator_core::quorum::{Level, QuorumSettings};
+use stator_core::types::{Document, Kind, Update};
+use stator_db::{Db, Error, Expiry, Mutation, Put, json};
+
+use super::failing_node::FailingNode;
+use super::regions::run_regions;
+use super::{Drill, SimulatedNode, add, in_field, key, run_drill, run_drill_on};
+use crate::release::Release;
+use crate::rng::Rng;
+use crate::world::ledger::{Conditions, Episode, Pattern};
+use crate::world::tasks::TIMEOUT;
+
+const PATTERNS: [(Pattern, &str); 4] = [
+    (Pattern::Drain, "redis.1"),
+    (Pattern::Checkout, "strict"),
+    (Pattern::Record, "redis.1"),
+    (Pattern::Swap, "redis.1"),
+];
+
+/// Runs episodes on a healthy cluster, and returns their violations.
+fn race(release: Release, nodes: usize, pattern: Pattern, bucket: &'static str) -> Vec<String> {
+    let violations = RefCell::new(Vec::new());
+    run_drill_on(release, nodes, 1, |drill| {
+        let mut rng = Rng::from_seed(1);
+        for number in 0..20 {
+            let episode = Episode::new(key(bucket, format!("race {number}")), pattern);
+            drill.world.run_episode(&episode, Duration::from_millis(4), &mut rng);
+            drill.world.finish_tasks();
+            violations
+                .borrow_mut()
+                .extend(drill.world.check_episode(&episode, Conditions::Healthy));
+        }
+    });
+    violations.into_inner()
+}
+
+#[test]
+fn races_on_a_healthy_cluster_lose_and_tear_nothing() {
+    for (pattern, bucket) in PATTERNS {
+        for nodes in [3, 5] {
+            assert_eq!(race(Release::Current, nodes, pattern, bucket), [""; 0]);
+        }
+    }
+}
+
+/// Shows that these races are close enough to matter.
+#[test]
+fn same_races_fail_on_the_write_path_of_older_releases() {
+    for (pattern, bucket) in PATTERNS {
+        let violations = race(Release::Fourth, 5, pattern, bucket);
+        println!("{} violations, such as {:?}", violations.len(), violations.first());
+        assert!(!violations.is_empty(), "{pattern:?}");
+    }
+}
+
+fn insert(name: &'static str) -> Update {
+    Update::Members([(name.into(), true)].into())
+}
+
+fn numbers(range: std::ops::Range<u32>) -> Document {
+    Document::Set(range.map(|number| number.to_string().into()).collect())
+}
+
+async fn rename(db: &Db<'_>, from: ObjectKey, to: ObjectKey) -> Result<(), Error> {
+    let mut source = db.find(&from).await?;
+    assert!(db.copy(&from, &mut source, to).await?);
+    db.remove_observed(from, source).await
+}
+
+#[test]
+fn delete_in_a_cut_spares_the_other_regions_updates() {
+    run_regions(&[3, 3], |drill| {
+        let [deleted, renamed, totals] =
+            ["deleted", "renamed", "totals"].map(|name| key("redis.0", name));
+        let [cart, replaced] = ["cart", "replaced"].map(|name| key("default", name));
+        let sets = [&deleted, &renamed, &cart, &replaced];
+        for set in sets {
+            drill.update(0, set, insert("old"), Expiry::Never);
+        }
+        drill.update(3, &totals, in_field(add(10)), Expiry::Never);
+        drill.wait(2);
+        drill.split(&[3, 4, 5], 20);
+        for (node, item) in [(3, "far"), (0, "near")] {
+            for set in sets {
+                drill.update(node, set, insert(item), Expiry::Never);
+            }
+            drill.update(node, &totals, in_field(add(1)), Expiry::Never);
+        }
+        let keys = (renamed.clone(), cart.clone());
+        let result = drill.call(0, async move |db| {
+            rename(&db, keys.0, key("redis.0", "order")).await?;
+            let context = db.get(&keys.1).await?.context;
+            db.delete(keys.1, context).await.map(drop)
+        });
+        assert_eq!(result, Ok(()));
+        for key in [&deleted, &totals] {
+            assert_eq!(drill.write(0, key, Mutation::Delete), Ok(()));
+        }
+        drill.update(
+            0,
+            &replaced,
+            Update::Set(Document::Set(["new".into()].into())),
+            Expiry::Never,
+        );
+        drill.wait(90);
+        for node in [0, 3] {
+            for set in [&deleted, &renamed, &cart] {
+                assert_eq!(drill.get(node, set).as_deref(), Ok(r#"["far"]"#), "{set}");
+            }
+            assert_eq!(drill.get(node, &replaced).as_deref(), Ok(r#"["far","new"]"#));
+            assert_eq!(drill.get(node, &totals).as_deref(), Ok(r#"{"field":1}"#));
+        }
+    });
+}
+
+#[test]
+fn context_spares_changed_members_unless_the_put_names_them() {
+    run_drill(3, 1, |drill| {
+        let cart = key("default", "cart");
+        let counts = |names: &[&'static str]| {
+            Update::Fields(names.iter().map(|&name| (name.into(), Some(add(1)))).collect())
+        };
+        drill.update(0, &cart, counts(&["changed", "named", "same"]), Expiry::Never);
+        let name = cart.clone();
+        let context =
+            drill.call(1, async move |db| db.get(&name).await).expect("it is read").context;
+        drill.update(2, &cart, counts(&["added", "changed", "named"]), Expiry::Never);
+        let value = Document::Map([("named".into(), Document::Counter(7.into()))].into());
+        let put =
+            Put::new(cart.clone(), context.clone(), json::to_value(&value, None), Expiry::Never);
+        assert!(drill.call(1, async move |db| db.put(put).await).is_ok());
+        assert_eq!(drill.get(0, &cart).as_deref(), Ok(r#"{"added":1,"changed":2,"named":7}"#));
+
+        // The same count is another member once it was added again.
+        drill.update(2, &cart, counts(&["same"]), Expiry::Never);
+        let name = cart.clone();
+        assert!(drill.call(1, async move |db| db.delete(name, context).await).is_ok());
+        let expected = r#"{"added":1,"changed":2,"named":7,"same":1}"#;
+        assert_eq!(drill.get(0, &cart).as_deref(), Ok(expected));
+    });
+}
+
+#[test]
+fn update_beside_a_delete_keeps_the_expiry_and_a_later_one_does_not() {
+    run_drill(3, 1, |drill| {
+        let expiry = Expiry::After(Duration::from_mins(1));
+        let [raced, recreated] = ["raced", "recreated"].map(|name| key("redis.0", name));
+        for limit in [&raced, &recreated] {
+            drill.update(0, limit, in_field(add(1)), expiry);
+        }
+        drill.wait(1);
+        drill.split(&[2], 10);
+        let name = raced.clone();
+        let increment = async move |db: Db<'_>| {
+            let one = Some(Level::One);
+            let quorum = QuorumSettings { r: one, w: one, dw: one, ..QuorumSettings::default() };
+            db.with_quorum(quorum).update(&name, &in_field(add(1)), Expiry::Never).await.map(drop)
+        };
+        assert_eq!(drill.call(2, increment), Ok(()));
+        for limit in [&raced, &recreated] {
+            assert_eq!(drill.write(0, limit, Mutation::Delete), Ok(()));
+        }
+        drill.update(1, &recreated, in_field(add(1)), Expiry::Never);
+        drill.wait(40);
+        assert_eq!(drill.get(0, &raced).as_deref(), Ok(r#"{"field":1}"#));
+        drill.wait(30);
+        assert_eq!(drill.get(0, &raced).as_deref(), Ok(""));
+        assert_eq!(drill.get(0, &recreated).as_deref(), Ok(r#"{"field":1}"#));
+    });
+}
+
+/// Counts the reads of one member at node 1 that deny it, while node 0 renames a new version over its set.
+fn denials_during_swap(drill: &mut Drill, old: Document, new: Document) -> u32 {
+    let [live, next] = ["blocked", "next"].map(|name| key("redis.1", name));
+    drill.update(0, &live, Update::Set(old), Expiry::Never);
+    drill.update(0, &next, Update::Set(new.clone()), Expiry::Never);
+    let is_done = Rc::new(Cell::new(false));
+    let denials = Rc::new(Cell::new(0));
+    let (name, stop, slot) = (live.clone(), Rc::clone(&is_done), Rc::clone(&denials));
+    let read = async move |node: SimulatedNode| {
+        while !stop.get() {
+            let member = node.db().members(&name, Kind::Set, &[Bytes::from("99")]).await;
+            slot.set(slot.get() + u32::from(member == Ok(None)));
+        }
+    };
+    drill.world.spawn(1, read, |_, _| {});
+    let names = (next.clone(), live.clone());
+    let result = drill.call(0, async move |db| {
+        let result = rename(&db, names.0, names.1).await;
+        is_done.set(true);
+        result
+    });
+    assert_eq!(result, Ok(()));
+    assert_eq!(drill.call(2, async move |db| db.document(&live, Kind::Set).await), Ok(Some(new)));
+    assert_eq!(drill.get(2, &next).as_deref(), Ok(""));
+    denials.get()
+}
+
+#[test]
+fn member_of_both_versions_is_found_during_a_swap_of_any_size() {
+    for (old, new) in [(100, 100), (100, 600), (600, 100), (600, 600)] {
+        run_drill(3, 1, |drill| {
+            assert_eq!(denials_during_swap(drill, numbers(0..old), numbers(50..50 + new)), 0);
+        });
+    }
+    run_drill_on(Release::Fourth, 3, 1, |drill| {
+        assert!(denials_during_swap(drill, numbers(0..600), numbers(50..650)) > 0);
+    });
+}
+
+/// A second rename would copy any remainder over the complete target.
+#[test]
+fn rename_removes_a_large_source_all_at_once() {
+    for members in [900, 4_200] {
+        run_drill(1, 1, |drill| {
+            let [source, target] = ["next", "live"].map(|name| key("redis.0", name));
+            drill.update(0, &source, Update::Set(numbers(0..members)), Expiry::Never);
+            let name = source.clone();
+            let result = drill.call_node(0, async move |node| {
+                let mut lookup = node.db().find(&name).await?;
+                node.db().copy(&name, &mut lookup, target).await?;
+                let node = FailingNode::new(node, 1, None);
+                Db::new(&node, TIMEOUT, 1 << 20).remove_observed(name, lookup).await
+            });
+            assert_eq!(result, Ok(()), "one write is enough");
+            assert_eq!(drill.get(0, &source).as_deref(), Ok(""));
+        });
+    }
+}
+
+#[test]
+fn later_parts_of_an_update_make_a_deleted_collection_whole_again() {
+    fn delete_before_second_part<'a>(
+        node: &'a SimulatedNode,
+        operation: &Operation,
+        number: usize,
+    ) -> BoxFuture<'a, Option<ClientResult>> {
+        // The first operation is the update's read.
+        let set = operation.key().filter(|_| number == 2).cloned();
+        Box::pin(async move { node.db().remove(set?).await.map(|_| None).expect("deleted") })
+    }
+    run_drill(3, 1, |drill| {
+        let set = key("redis.0", "set");
+        let name = set.clone();
+        let result = drill.call_node(0, async move |node| {
+            let node = FailingNode::new(node, usize::MAX, Some(delete_before_second_part));
+            let update = Update::with_members_of(numbers(0..300));
+            let expiry = Expiry::After(Duration::from_mins(1));
+            Db::new(&node, TIMEOUT, 1 << 20).update(&name, &update, expiry).await.map(drop)
+        });
+        assert_eq!(result, Ok(()));
+        drill.update(1, &set, insert("one more"), Expiry::Never);
+        assert!(drill.write(1, &set, Mutation::Update(add(1), Expiry::Never)).is_err());
+        for expected in [300 - 256 + 1, 0] {
+            let name = set.clone();
+            assert_eq!(
+                drill.call(2, async move |db| db.count(&name, Kind::Set).await),
+                Ok(expected)
+            );
+            drill.wait(70);
+        }
+    });
+}
+
+#[test]
+fn counter_keeps_an_expiry_that_its_delete_has_covered() {
+    run_drill(3, 1, |drill| {
+        let expiry = Expiry::After(Duration::from_mins(1));
+        // This one has the expiry of its plain number.
+        let window = key("redis.0", "window");
+        drill.set(0, &window, "0", expiry);
+        drill.update(0, &window, add(1), Expiry::Never);
+        let hits = key("default", "hits");
+        drill.update(0, &hits, add(1), expiry);
+        let names = (window.clone(), hits.clone());
+        let result = drill.call(1, async move |db| {
+            let lookup = db.find(&names.0).await?;
+            let context = db.get(&names.1).await?.context;
+            for key in [&names.0, &names.1] {
+                db.increment(key, 1).await?;
+            }
+            db.remove_observed(names.0, lookup).await?;
+            db.delete(names.1, context).await.map(drop)
+        });
+        assert_eq!(result, Ok(()));
+        for expected in ["1", ""] {
+            for key in [&window, &hits] {
+                assert_eq!(drill.get(2, key).as_deref(), Ok(expected), "{key}");
+            }
+            drill.wait(70);
+        }
+    });
+}
+
+#[test]
+fn value_created_without_a_primary_outlives_the_expiry_of_a_deleted_one() {
+    for (update, expected) in [(insert("new"), r#"["new"]"#), (add(1), "1")] {
+        run_drill(5, 1, |drill| {
+            let name = key("redis.0", "again");
+            let nodes = drill.nodes_for(&name);
+            drill.update(nodes[0], &name, update.clone(), Expiry::After(Duration::from_mins(1)));
+            assert_eq!(drill.write(nodes[0], &name, Mutation::Delete), Ok(()));
+            drill.split(&nodes[3..], 40);
+            drill.wait(30);
+            drill.update(nodes[3], &name, update.clone(), Expiry::Never);
+            drill.wait(90);
+            assert_eq!(drill.get(nodes[0], &name).as_deref(), Ok(expected));
+        });
+    }
+}
+
+#[test]
+fn update_long_after_a_delete_in_another_region_keeps_the_expiry_that_it_saw() {
+    run_regions(&[3, 3], |drill| {
+        let keys = [("set", insert("item")), ("counter", add(1))]
+            .map(|(name, update)| (key("redis.0", name), update));
+        for (name, update) in &keys {
+            drill.update(0, name, update.clone(), Expiry::After(Duration::from_mins(2)));
+        }
+        drill.wait(2);
+        drill.split(&[3, 4, 5], 20);
+        for (name, update) in &keys {
+            assert_eq!(drill.write(0, name, Mutation::Delete), Ok(()));
+            drill.wait(5);
+            drill.update(3, name, update.clone(), Expiry::Never);
+        }
+        for is_live in [true, false] {
+            drill.wait(80);
+            for (name, _) in &keys {
+                assert_eq!(drill.get(0, name).map(|text| !text.is_empty()), Ok(is_live), "{name}");
+            }
+        }
+    });
+}
+
+#[test]
+fn put_with_a_context_succeeds_while_two_primaries_are_silent() {
+    run_drill(5, 1, |drill| {
+        let cart = key("default", "cart");
+        let nodes = drill.nodes_for(&cart);
+        drill.update(nodes[0], &cart, Update::Set(numbers(0..2)), Expiry::Never);
+        let name = cart.clone();
+        let read = drill.call(nodes[0], async move |db| db.get(&name).await);
+        let context = read.expect("it is read").context;
+        drill.wait(1);
+        drill.split(&nodes[1..3], 20);
+        let value = json::to_value(&numbers(1..3), None);
+        let put = Put::new(cart.clone(), context, value, Expiry::Never);
+        assert_eq!(drill.call(nodes[0], async move |db| db.put(put).await.map(drop)), Ok(()));
+        drill.wait(60);
+        assert_eq!(drill.get(nodes[1], &cart).as_deref(), Ok(r#"["1","2"]"#));
+    });
+}
+
+#[test]
+fn increments_in_one_batch_get_their_own_totals() {
+    run_drill(3, 1, |drill| {
+        let hits = key("redis.0", "hits");
+        let name = hits.clone();
+        let totals =
+            drill.call(0, async move |db| join_all((0..64).map(|_| db.increment(&name, 1))).await);
+        let mut totals: Vec<i64> =
+            totals.into_iter().map(|total| total.expect("it counts")).collect();
+        totals.sort_unstable();
+        assert_eq!(totals, (1..=64).collect::<Vec<_>>());
+        assert_eq!(drill.get(1, &hits).as_deref(), Ok("64"));
+    });
+}
