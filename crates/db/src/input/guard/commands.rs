@@ -81,7 +81,7 @@ fn judge(
     head: &ObjectState,
     rows: Vec<Seen>,
 ) -> Result<Judgement, RequestError> {
-    let mut judgement = Judgement { known: head.newest_stamp(), ..Judgement::default() };
+    let mut judgement = Judgement { known: newest_overwrite(head), ..Judgement::default() };
     let floor = Head::floor_of(head);
     if let Some(change) = &command.head {
         match Effect::of_change(change).judge(head, cutoffs(connection, key)) {
@@ -110,6 +110,14 @@ fn judge(
         }
     }
     Ok(judgement)
+}
+
+/// The stamp of a head's newest delete or plain value. Insertions don't count: one of another member would lift the late
+/// command above a removal that a round has collected.
+fn newest_overwrite(head: &ObjectState) -> Stamp {
+    let deletes = head.entries().iter().filter(|entry| entry.cell.is_delete());
+    let puts = head.siblings().iter().map(|sibling| sibling.stamp);
+    deletes.map(|entry| entry.stamp).chain(puts).max().unwrap_or_default()
 }
 
 /// Whether a later part of an insertion would bring back a collection that was deleted since the first part.

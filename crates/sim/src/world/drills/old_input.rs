@@ -120,6 +120,18 @@ fn late_members_yield_to_newer_removals() {
     });
 }
 
+/// The first late `HSET` gives the head a stamp above the removal.
+#[test]
+fn late_member_loses_to_a_collected_removal_after_another_insertion() {
+    run_drill(3, 1, |drill| {
+        let old = [&["GET other"; 150][..], &["HSET h b old", "HSET h a old"]].concat();
+        drill.overtake(1, &old, &["HSET h a new", "HDEL h a"]);
+        assert!(drill.world.history.collections.dropped > 0);
+        let values = drill.run_pipeline(2, pipeline(1, &["HGET h a", "HGET h b"]));
+        assert_eq!(values, ["nil", "old"]);
+    });
+}
+
 /// The `DEL` comes at each moment of the late `HSET`, also between a check and its write.
 #[test]
 fn late_member_loses_to_a_delete_at_any_moment() {
