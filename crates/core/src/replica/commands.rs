@@ -182,7 +182,7 @@ impl CommandWrites<'_> {
         if self.undisputed_time.is_some_and(|time| change.removes_disputed(head, self.wall, time)) {
             return Err(MintError::ClocksDisagree);
         }
-        // A late insertion was checked before it was sent. A delete since then makes its writer check again (rule 2).
+        // If a `DEL` has arrived since a late `HSET` was checked, the writer must check again (rule 2).
         if let Precedence::AtMost(max) = precedence
             && change.inserted_container().is_some()
         {
