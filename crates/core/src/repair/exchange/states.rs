@@ -46,6 +46,8 @@ pub(super) struct StateTransfer {
     to_push: VecDeque<Token>,
     /// How many of them have been read ahead.
     warm_tokens: usize,
+    /// The number of tokens in the last warm-up. More may be queued while it runs.
+    warming_tokens: usize,
     /// The last token's objects that didn't fit in the send window. Only keys are kept, because an object may
     /// be deleted and collected while it waits, and sending a stale state would resurrect it (safety rule
     /// 13).
@@ -79,6 +81,7 @@ impl StateTransfer {
             pulling: BTreeMap::new(),
             to_push: VecDeque::new(),
             warm_tokens: 0,
+            warming_tokens: 0,
             deferred: VecDeque::new(),
             unsynced: VecDeque::new(),
             unsynced_bytes: 0,
@@ -253,14 +256,17 @@ impl StateTransfer {
     }
 
     /// Returns how many of the tokens to push can be read without the disk.
-    fn read_ahead(&self, cx: &mut StepContext<'_>) -> usize {
-        let tokens = self.to_push.iter().copied().take(READ_AHEAD_TOKENS);
-        let warmup =
-            || warm_tokens(ReadPriority::Repair, tokens.clone().collect(), READ_AHEAD_BYTES);
-        match self.warm_tokens {
-            0 if cx.is_cached(Scan::Push(self.id), warmup) => tokens.len(),
-            count => count,
+    fn read_ahead(&mut self, cx: &mut StepContext<'_>) -> usize {
+        if self.warm_tokens > 0 {
+            return self.warm_tokens;
         }
+        let warmup = || {
+            let tokens = self.to_push.iter().copied().take(READ_AHEAD_TOKENS);
+            self.warming_tokens = tokens.len();
+            warm_tokens(ReadPriority::Repair, tokens.collect(), READ_AHEAD_BYTES)
+        };
+        // If reading ahead is disabled, there is no warm-up.
+        if cx.is_cached(Scan::Push(self.id), warmup) { self.warming_tokens.max(1) } else { 0 }
     }
 
     fn push_state(
