@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use stator_core::feature::DataFormat;
 use stator_core::identity::{BootNonce, BootNumber, ClusterId, NodeId};
+use stator_core::lifecycle::ConversionFact;
 use stator_core::membership::effect::{
     Introduction, MembershipEffect, MembershipInput, Save, SaveId,
 };
-use stator_core::membership::facts::{Addresses, Facts, NodeFact};
+use stator_core::membership::facts::{Addresses, FactVersion, Facts, NodeFact};
 use stator_core::membership::register::Votes;
 use stator_core::membership::{Membership, MembershipConfig, RestoredState};
 use stator_core::ring::transfer::{MoveLevel, MoveReport};
@@ -85,6 +86,30 @@ impl Member {
         Self { is_copy: true, ..Self::new(me, layout) }
     }
 
+    /// Adds the facts that the members of a new cluster have. Its founder raises its format while it is alone, and each
+    /// joiner reports that format before it is admitted.
+    pub fn know_founding_members(&mut self, layout: &Layout) {
+        for &node in layout.ring.members.keys() {
+            let index = layout.index_of(node);
+            let config = config(node, index, layout);
+            let fact = NodeFact {
+                version: FactVersion::default(),
+                nonce: config.nonce,
+                name: config.name,
+                zone: config.zone,
+                region: config.region,
+                addresses: config.addresses,
+                shards: config.shards,
+                ring: layout.ring.version,
+                votes: 0,
+                progress: MoveReport::default(),
+                conversion: ConversionFact::default(),
+                format: DataFormat::CURRENT,
+            };
+            self.identity.facts.nodes.insert(node, fact);
+        }
+    }
+
     /// Starts the state machine from its saved state.
     pub fn start(
         &mut self,
@@ -96,19 +121,9 @@ impl Member {
         rng: Rng,
     ) -> Vec<MembershipEffect> {
         let config = MembershipConfig {
-            me: self.me,
             boot: BootNumber(boot),
             nonce: self.nonce(index, boot),
-            name: format!("n{}", index + 1),
-            zone: format!("z{}", index % 3),
-            region: layout.region_name(index),
-            weight: Weight::DEFAULT,
-            addresses: Addresses { peer: format!("n{}", index + 1), ..Addresses::default() },
-            seeds: Vec::new(),
-            bootstrap: None,
-            heartbeat_interval: MembershipConfig::HEARTBEAT_INTERVAL,
-            phi_threshold: MembershipConfig::PHI_THRESHOLD,
-            shards: layout.shards[index],
+            ..config(self.me, index, layout)
         };
         let restored = RestoredState {
             cluster: Some(self.identity.cluster),
@@ -257,5 +272,24 @@ impl Member {
 
     fn nonce(&self, index: usize, boot: u64) -> BootNonce {
         BootNonce((u64::from(self.is_copy) << 63) | ((index as u64) << 32) | boot)
+    }
+}
+
+/// A node's configuration before its first boot.
+fn config(me: NodeId, index: usize, layout: &Layout) -> MembershipConfig {
+    MembershipConfig {
+        me,
+        boot: BootNumber(0),
+        nonce: BootNonce(0),
+        name: format!("n{}", index + 1),
+        zone: format!("z{}", index % 3),
+        region: layout.region_name(index),
+        weight: Weight::DEFAULT,
+        addresses: Addresses { peer: format!("n{}", index + 1), ..Addresses::default() },
+        seeds: Vec::new(),
+        bootstrap: None,
+        heartbeat_interval: MembershipConfig::HEARTBEAT_INTERVAL,
+        phi_threshold: MembershipConfig::PHI_THRESHOLD,
+        shards: layout.shards[index],
     }
 }

@@ -88,6 +88,7 @@ use crate::network::{Network, Site};
 use crate::node::{Limits, Node};
 use crate::payload::CallId;
 use crate::queue::Queue;
+use crate::release::Release;
 use crate::rng::Rng;
 use crate::tracer::{Subject, TraceMode, Tracer};
 use crate::tuning::Tuning;
@@ -387,7 +388,7 @@ impl World {
             includes(config.life, Life::Commands),
             rng.child("command clients"),
         );
-        let shares_collections = includes(config.life, Life::Types) && config.life != Life::Upgrade;
+        let shares_collections = includes(config.life, Life::Types);
         let config = RunConfig { life, ..config };
         let mut size_rng = rng.child("size");
         let random_count = *size_rng.pick(&[3, 4, 5, 5, 5, 7]);
@@ -532,6 +533,10 @@ impl World {
     }
 
     fn start_run(&mut self) {
+        if self.nodes.iter().all(|node| node.installed_release == Release::Current) {
+            let members = self.nodes.iter_mut().filter_map(|node| node.member.as_mut());
+            members.for_each(|member| member.know_founding_members(&self.layout));
+        }
         for node in 0..self.nodes.len() {
             if !self.nodes[node].is_absent {
                 self.start(node);

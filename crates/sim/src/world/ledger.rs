@@ -240,6 +240,10 @@ fn is_whole(map: Option<&Document>) -> bool {
 
 impl World {
     pub(super) fn start_episode(&mut self) {
+        // Until an upgrade is complete, nodes write as the older release does.
+        if self.ledger.is_some() && !self.healing && self.is_upgrading() {
+            return self.schedule(MEAN_INTERVAL, Event::StartEpisode);
+        }
         let Some(Ledger { rng, episodes }) = self.ledger.as_mut().filter(|_| !self.healing) else {
             return;
         };

@@ -42,6 +42,8 @@ pub(super) const fn scenario(seed: u64) -> (Release, Life) {
 /// The state that the checkers need in a cluster of mixed releases.
 #[derive(Debug, Default)]
 pub(super) struct MixedReleases {
+    /// Whether the run began with an old release.
+    has_old_release: bool,
     /// For each shard, the peers that it knows to be old, and since when.
     known_since: BTreeMap<(Process, u8), BTreeMap<NodeId, Instant>>,
     /// Calls that were forwarded without a deadline, because of an old node.
@@ -77,12 +79,20 @@ impl World {
     pub(super) fn install_old_release(&mut self, seed: u64, end: Instant) {
         let mut rng = Rng::from_seed(seed).child("upgrades");
         let ((release, _), duration) = (scenario(seed), end.since(self.now));
+        self.releases.has_old_release = true;
         for node in self.live_members() {
             if node == 0 || rng.roll(Chance::percent(60)) {
                 self.nodes[node].installed_release = release;
                 self.schedule(rng.duration(duration / 5, duration * 9 / 10), Event::Upgrade(node));
             }
         }
+    }
+
+    /// Whether the run began with an old release, and a node doesn't know yet that all have left it.
+    pub(super) fn is_upgrading(&self) -> bool {
+        let present = self.nodes.iter().filter(|node| !node.is_absent);
+        let mut views = present.filter_map(|node| Some(node.member.as_ref()?.view()));
+        self.releases.has_old_release && views.any(|view| view.common_format < DataFormat::CURRENT)
     }
 
     /// Checks that facts which need the current format are saved only after all members have raised their format

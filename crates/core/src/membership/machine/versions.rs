@@ -21,6 +21,14 @@ impl Membership {
         }
     }
 
+    /// The newest format that all members read. From the third on it never falls, although a ring may arrive before
+    /// the facts of its new members.
+    pub(super) fn common_format(&self) -> DataFormat {
+        // Older releases may still join a cluster of the second format.
+        let kept = self.published.common_format().filter(|&format| format >= DataFormat::THIRD);
+        self.facts.facts().common_format().max(kept.unwrap_or(DataFormat::FIRST))
+    }
+
     /// Whether every other member has reported `format`, or now runs a release with its `feature`.
     fn all_read(&self, format: DataFormat, feature: Feature) -> bool {
         let facts = self.facts.facts();
@@ -120,8 +128,11 @@ impl Membership {
         check(Feature::ThirdFormat, needs_third, |names| AdminError::FormatUnsupported { names })?;
         // A joiner may have stopped before this node heard its version.
         let format = self.disk.format.max(DataFormat::SECOND);
-        let unknown =
-            self.below_format(format, joining).filter(|&node| self.version_of(node).is_none());
+        // Without its report, other joiners would go back to the write path of older releases.
+        let needs_report = self.common_format() >= DataFormat::THIRD;
+        let unknown = self
+            .below_format(format, joining)
+            .filter(|&node| needs_report || self.version_of(node).is_none());
         let names = self.names_of(unknown.filter(|_| uses_regions || needs_second || needs_third));
         if names.is_empty() { Ok(()) } else { Err(AdminError::VersionUnknown { names }) }
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Membership;
+use crate::feature::DataFormat;
 use crate::identity::NodeId;
 use crate::membership::effect::MembershipEffect;
 use crate::ring::transfer::Transition;
@@ -18,6 +19,12 @@ pub(super) struct PublishedView {
     addresses: Arc<BTreeMap<NodeId, String>>,
     /// The facts revision and heartbeat round at which the addresses were last computed.
     cache_key: Option<(u64, Instant)>,
+}
+
+impl PublishedView {
+    pub(super) fn common_format(&self) -> Option<DataFormat> {
+        self.view.as_ref().map(|view| view.common_format)
+    }
 }
 
 impl Membership {
@@ -40,7 +47,7 @@ impl Membership {
             uses_types: self.facts.facts().uses_types,
             feature_levels: Arc::clone(&self.peers.older_versions),
             format: self.disk.facts.format,
-            common_format: self.facts.facts().common_format(),
+            common_format: self.common_format(),
             clock: self.cluster_clock(),
             system_clocks: Some(Arc::clone(self.clocks.measurements())),
             dissenting_clock: self.clock_dissent(),

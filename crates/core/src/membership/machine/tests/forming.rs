@@ -5,10 +5,10 @@ use std::time::Duration;
 use super::world::{
     CLUSTER, Flags, PARTITIONS, World, assert_committed, assert_nothing_planned, id, name,
 };
-use crate::feature::DataFormat;
+use crate::feature::{DataFormat, FEATURE_LEVEL};
 use crate::identity::{BootNonce, BootNumber, ClusterId};
 use crate::membership::MembershipMessage;
-use crate::membership::admin::{AdminRequest, AdminResponse, MemberState};
+use crate::membership::admin::{AdminError, AdminRequest, AdminResponse, MemberState};
 use crate::membership::effect::{Introduction, MembershipInput, MembershipObservation};
 use crate::ring::RingVersion;
 
@@ -214,4 +214,31 @@ fn first_ring_comes_from_a_member() {
     assert!(world.facts(id(3)).ring.is_none());
     world.run(Duration::from_secs(10));
     assert_eq!(world.version(id(3)), 1);
+}
+
+/// Otherwise its members would go back to the write path of older releases, whose races lose data.
+#[test]
+fn new_cluster_keeps_the_newest_format_while_it_grows() {
+    let mut world = World::with_joiners(1, 1);
+    let format = |world: &World| world.nodes[&id(1)].view.as_ref().map(|view| view.common_format);
+    assert_eq!(format(&world), Some(DataFormat::CURRENT));
+
+    world.start(id(2), &join_flags(&["n1"]));
+    world.run_until("the join is staged", |world| !world.facts(id(1)).staged.is_empty());
+    world.kill(id(2));
+    assert_eq!(world.facts(id(1)).format_of(id(2)), DataFormat::FIRST);
+    let message = MembershipMessage::Heartbeat {
+        sequence: 1,
+        echo: 0,
+        wants_response: false,
+        feature_level: FEATURE_LEVEL,
+        clock: None,
+    };
+    world.step(id(1), MembershipInput::Peer { from: id(2), message });
+    assert!(matches!(world.commit(id(1), 2), Err(AdminError::VersionUnknown { .. })));
+
+    world.restart(id(2));
+    world.run(Duration::from_secs(5));
+    assert_committed(&world.commit(id(1), 2));
+    assert_eq!(format(&world), Some(DataFormat::CURRENT));
 }
