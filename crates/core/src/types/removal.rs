@@ -70,6 +70,9 @@ impl Removal {
         context: Option<&Context>,
         wall: WallTime,
     ) -> RemovalPlan {
+        if context.is_some_and(|context| context.members.is_none()) {
+            return RemovalPlan::Floor;
+        }
         if context.is_some_and(|context| !head.state.vector().includes(&context.vector)) {
             return RemovalPlan::Behind;
         }
@@ -79,7 +82,7 @@ impl Removal {
         if !is_small(live_members(page.clone(), container, floor)) {
             return RemovalPlan::Floor;
         }
-        let listed = context.map(|context| context.members.as_deref().unwrap_or_default());
+        let listed = context.and_then(|context| context.members.as_deref());
         for (key, row) in page {
             let is_spared = listed.is_some_and(|listed| {
                 is_live(key, row, container, floor)

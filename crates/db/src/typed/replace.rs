@@ -5,7 +5,7 @@
 //! | none, or a small collection of that type | one command, which also removes the members that were read | the new members in parts, then that removal |
 //! | a large collection of that type | one command, with a floor | the new members in parts, then the floor |
 //! | any other | one command, with a floor | the floor with the first part |
-//! | one whose members a context lists, but which can't be read | one command, then the context's floor | the new members in parts, then that floor |
+//! | any of that type, if a context's members are not listed or can't be read | one command, then the context's floor | the new members in parts, then that floor |
 //!
 //! So a member of both the old and the new collection is never missing.
 
@@ -37,8 +37,8 @@ pub(super) async fn replace(
     Replacement::new(db, key, document, expires_at).await?.run().await
 }
 
-/// Replaces the members that a context lists, or with last-write-wins, all. Returns `None` if the context lists
-/// none, or the type has changed; nothing was written then.
+/// Replaces the members that a context has seen, or with last-write-wins, all. Returns `None` if the context's floor
+/// must come first, as when the type changes.
 pub(crate) async fn replace_seen(
     db: &Db<'_>,
     key: &ObjectKey,
@@ -49,8 +49,8 @@ pub(crate) async fn replace_seen(
     let has_siblings =
         db.node.view().bucket(key.bucket()).fixed.conflicts == ConflictRule::Siblings;
     // The minting replica verifies it.
-    let listed = context.parse_unverified().filter(|context| context.members.is_some());
-    if !db.has_commands() || has_siblings && listed.is_none() {
+    let seen = context.parse_unverified();
+    if !db.has_commands() || has_siblings && seen.is_none() {
         return Ok(None);
     }
     let mut replacement = Replacement::new(db, key, document, expires_at).await?;
@@ -59,8 +59,11 @@ pub(crate) async fn replace_seen(
     }
     db.prepare_update(&replacement.update).await?;
     replacement.context = Some(context.clone());
-    replacement.listed = listed.filter(|_| has_siblings);
-    Ok(replacement.run().await?.and_then(|outcome| outcome.ack))
+    replacement.seen = seen.filter(|_| has_siblings);
+    match replacement.run().await {
+        Err(Error::Request(RequestError::Damaged(_))) => Ok(None),
+        result => Ok(result?.and_then(|outcome| outcome.ack)),
+    }
 }
 
 /// Removes exactly the entries that a rename has copied. It never fails as a stale read, since a second copy
@@ -93,8 +96,8 @@ struct Replacement<'a> {
     value_bytes: usize,
     expires_at: Option<WallTime>,
     context: Option<SealedContext>,
-    /// The context, if only the members that it lists are replaced.
-    listed: Option<Context>,
+    /// The context, if only the members that it has seen are replaced.
+    seen: Option<Context>,
 }
 
 /// How the old value goes.
@@ -119,17 +122,7 @@ impl<'a> Replacement<'a> {
         let value_bytes = check_members(db, key, &update)?;
         db.budget.reserve(row_bytes(container, &names, value_bytes)).await?;
         let context = None;
-        Ok(Self {
-            db,
-            key,
-            container,
-            update,
-            names,
-            value_bytes,
-            expires_at,
-            context,
-            listed: None,
-        })
+        Ok(Self { db, key, container, update, names, value_bytes, expires_at, context, seen: None })
     }
 
     /// An empty collection is no value, and neither is a field that is one.
@@ -140,7 +133,7 @@ impl<'a> Replacement<'a> {
     async fn run(&self) -> Result<Option<UpdateOutcome>, Error> {
         match retry(|| self.attempt()).await {
             // A member was lost on the only replica. The floor drops it.
-            Err(Error::Request(RequestError::Damaged(_))) if self.listed.is_none() => {
+            Err(Error::Request(RequestError::Damaged(_))) if self.seen.is_none() => {
                 let read = self.db.get_row(self.key.clone()).await?;
                 put(self.db, self.key.clone(), Change::delete(read.into_seen())).await?;
                 retry(|| self.attempt()).await.map_err(Error::after_write)
@@ -184,7 +177,7 @@ impl<'a> Replacement<'a> {
 
     fn plan(&self, read: &GetResponse) -> RemovalPlan {
         read.member_rows().map_or(RemovalPlan::Floor, |page| {
-            Removal::plan(read.seen(), page, self.listed.as_ref(), self.db.now())
+            Removal::plan(read.seen(), page, self.seen.as_ref(), self.db.now())
         })
     }
 
@@ -202,7 +195,7 @@ impl<'a> Replacement<'a> {
         let is_same_type = Removal::new(read.seen(), self.db.now())
             .is_some_and(|removal| removal.deletion.container == self.container);
         let is_missing = !head.has_any_value(&read.state) && !read.state.may_have_members();
-        if self.listed.is_some() {
+        if self.seen.is_some() {
             return (is_same_type || is_missing).then_some(OldValue::FloorLast);
         }
         Some(if is_missing {
@@ -215,8 +208,7 @@ impl<'a> Replacement<'a> {
     }
 
     fn deletion(&self, read: &GetResponse, spares_members: bool) -> Deletion {
-        let covered =
-            self.listed.as_ref().map_or(read.state.vector(), |listed| &listed.vector).clone();
+        let covered = self.seen.as_ref().map_or(read.state.vector(), |seen| &seen.vector).clone();
         Deletion { container: self.container, covered, spares_members }
     }
 
@@ -259,8 +251,7 @@ impl<'a> Replacement<'a> {
             writer.write_in_parts(new_rows).await?;
         }
         if ends_with_floor {
-            let floor =
-                self.listed.as_ref().map_or(read.state.newest_stamp(), |listed| listed.stamp);
+            let floor = self.seen.as_ref().map_or(read.state.newest_stamp(), |seen| seen.stamp);
             let seen = Some(Seen { generation: read.generation, ..Seen::default() });
             let edits = vec![Edit::RaiseFloor(floor)];
             writer.head = Some(Change { seen, edits, ..Change::default() });

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use stator_core::object::ObjectKey;
-use stator_core::protocol::request::{ClientResult, Operation};
+use stator_core::protocol::request::{ClientResult, Operation, Outcome};
 use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::types::{Document, Kind, Update};
 use stator_db::{Db, Error, Expiry, Mutation, Put, json};
@@ -359,6 +359,31 @@ fn put_with_a_context_succeeds_while_two_primaries_are_silent() {
         assert_eq!(drill.call(nodes[0], async move |db| db.put(put).await.map(drop)), Ok(()));
         drill.wait(60);
         assert_eq!(drill.get(nodes[1], &cart).as_deref(), Ok(r#"["1","2"]"#));
+    });
+}
+
+/// The context of a large set lists no members.
+#[test]
+fn put_that_fails_halfway_leaves_no_empty_key() {
+    run_drill(3, 1, |drill| {
+        let set = key("default", "large");
+        drill.update(0, &set, Update::Set(numbers(0..300)), Expiry::Never);
+        let name = set.clone();
+        let read = drill.call(0, async move |db| db.get(&name).await);
+        let context = read.expect("it is read").context;
+        drill.update(1, &set, insert("later"), Expiry::Never);
+        for (writes, members) in [(1, 302), (usize::MAX, 3)] {
+            let value = json::to_value(&numbers(299..301), None);
+            let put = Put::new(set.clone(), context.clone(), value, Expiry::Never);
+            let result = drill.call_node(0, async move |node| {
+                let node = FailingNode::new(node, writes, None);
+                Db::new(&node, TIMEOUT, 1 << 20).put(put).await.map_err(|error| error.outcome())
+            });
+            assert_eq!(result.err(), (writes == 1).then_some(Outcome::Indeterminate));
+            let name = set.clone();
+            let count = drill.call(2, async move |db| db.count(&name, Kind::Set).await);
+            assert_eq!(count, Ok(members));
+        }
     });
 }
 
