@@ -80,7 +80,7 @@ class Shop:
     # A cart is a map, so it takes writes on both sides of a network partition.
 
     def add_to_cart(self, customer: str, sku: str, quantity: int = 1) -> None:
-        """Each addition is a line of its own, so that an order removes exactly the units that it has seen."""
+        """Each addition is a line of its own. A shared count that changes during the order would stay whole."""
         if quantity < 1:
             raise ValueError("the quantity must be at least 1")
         self._db.map("shop-carts", customer).set({f"{sku}#{secrets.token_hex(8)}": quantity})

@@ -171,7 +171,7 @@ impl ObjectState {
         self.newest_renewal().is_some() || self.entries.iter().any(is_new)
     }
 
-    /// A copy with only the vector, the counts and the markers, which is all that a removal needs.
+    /// A copy for a removal, which needs no values. It keeps the vector, the counts and the markers.
     pub(crate) fn versions_and_counts(&self) -> Self {
         let is_needed =
             |entry: &&Entry| matches!(entry.cell, Cell::Count(_) | Cell::Cleared { .. });

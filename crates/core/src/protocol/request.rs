@@ -370,8 +370,8 @@ pub struct GetResponse {
     pub round: CollectRound,
     /// The bucket's generation at the time of the read; `None` if nothing was read.
     pub generation: Option<Generation>,
-    /// The requested member rows, with their whole states: all that exist, or one for each name. `None` if they don't
-    /// fit into one snapshot, or if too few primaries have responded to know them all.
+    /// The member rows that the request asked for. `None` if they don't fit into one snapshot, or if too few
+    /// primaries have responded.
     pub members: Option<Vec<ListEntry>>,
 }
 
