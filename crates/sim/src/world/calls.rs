@@ -203,7 +203,7 @@ impl World {
             Err(RequestError::NotEnoughReplicas { .. }) => self.check_refusal(process.node, call),
             Err(RequestError::Moving { .. }) => self.check_moving(process.node, call),
             Err(RequestError::Indeterminate { .. }) => self.check_indeterminate(call),
-            Err(RequestError::DiskReserve) if self.is_delete(call) => {
+            Err(RequestError::DiskReserve) if self.needs_no_space(call) => {
                 let message = format!("the delete #{} was refused for lack of disk space", call.0);
                 self.history.violations.push(message);
             }
@@ -214,10 +214,11 @@ impl World {
         self.schedule(delay + send_delay, Event::Response(call, Box::new(reply)));
     }
 
-    fn is_delete(&self, call: CallId) -> bool {
-        let write = self.history.write_of(call);
-        write.is_some_and(|(key, index)| {
+    /// Whether a call is a delete that must work on a full disk. Only a long key waits, while a disk is critical.
+    fn needs_no_space(&self, call: CallId) -> bool {
+        self.history.write_of(call).is_some_and(|(key, index)| {
             !matches!(self.history.keys[key].writes[index].kind, WriteKind::Value(_))
+                && self.fullest_disk.fits_tombstone(&self.layout.keys[key])
         })
     }
 

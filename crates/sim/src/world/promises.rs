@@ -81,7 +81,9 @@ impl World {
         let owners = self.owners_of(key);
         let has_version = |&index: &usize| {
             let state = durable_strong(&self.nodes[index].disk, key);
+            // The disk may have been wiped while the response was on its way.
             self.data_loss_node == Some(index)
+                || self.lost_site == Some(self.layout.sites[index])
                 || state.is_some_and(|state| state.version >= version)
         };
         let indices = owners.iter().map(|&owner| self.layout.index_of(owner));
