@@ -6,7 +6,7 @@ mod codec;
 
 use super::row::SAW_EXPIRY;
 use super::{Change, Edit, Head, Minter, Seen, TypeError, member_rank, rank_to_confirm};
-use crate::object::{Cell, ConflictRule, Container, Generation, ObjectKey, ObjectState};
+use crate::object::{Cell, ConflictRule, Container, Entry, Generation, ObjectKey, ObjectState};
 use crate::time::{Stamp, WallTime};
 use crate::version::Dot;
 
@@ -126,7 +126,7 @@ impl Command {
         assert_eq!(rows.len(), self.changes().count(), "each change has its row");
         let first_member = usize::from(self.head.is_some());
         let mut dots = Vec::with_capacity(rows.len());
-        let saw_expiry = self.head.is_some() && has_expiry(&rows[0]);
+        let saw_expiry = self.head.as_ref().is_some_and(|change| keeps_expiry(change, &rows[0]));
         if let Some(change) = &self.head {
             if self.basis == Basis::Unchecked && needs_check(change, &rows[0], minter.wall) {
                 return Err(TypeError::Unsure);
@@ -160,10 +160,14 @@ impl Command {
     }
 }
 
-fn has_expiry(head: &ObjectState) -> bool {
-    head.may_have_members()
-        && head.entries().iter().any(|entry| matches!(entry.cell, Cell::Expiry(Some(_))))
-        && Head::from_state(head).expires_at.is_some()
+/// Whether the collection has an expiry that the change keeps. The first insertion after a delete starts anew.
+fn keeps_expiry(change: &Change, row: &ObjectState) -> bool {
+    let is_set = |entry: &Entry| matches!(entry.cell, Cell::Expiry(Some(_)));
+    if !row.may_have_members() || !row.entries().iter().any(is_set) {
+        return false;
+    }
+    let head = Head::from_state(row);
+    head.expires_at.is_some() && !(head.is_deleted && change.inserted_container().is_some())
 }
 
 /// Whether the object has a value of another type than the change. If that is a collection, it may be empty.

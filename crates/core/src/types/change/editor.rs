@@ -375,7 +375,22 @@ impl<'a, 'm> Editor<'a, 'm> {
         if is_needed {
             let (dot, scope) = ((self.minter.next_dot)(), head_rank::expiry_scope(container));
             self.add(dot, scope, None, Cell::Expiry(self.change.expires_at));
+        } else if is_new {
+            self.outdate_deleted_expiry(container, head.floor);
         }
+    }
+
+    /// Outdates an `EXPIRE` that came before the last floor, but hasn't arrived yet. The new entry has that delete's stamp, so it
+    /// loses to any expiry of the new collection.
+    fn outdate_deleted_expiry(&mut self, container: Container, floor: Stamp) {
+        let markers = self.state.entries().iter().filter(|entry| entry.cell.is_marker());
+        let Some(deleted_at) = markers.map(|marker| marker.stamp).max() else { return };
+        // With last-write-wins, a merge drops the entries below the floor.
+        let stamp = deleted_at.max(floor.next());
+        let dot = (self.minter.next_dot)();
+        let since = head_rank::expiry_scope(container);
+        let cell = Cell::Expiry(None);
+        self.state.add_entry(Entry { dot, stamp, since, tie: 0, slot: None, cell });
     }
 
     /// Replaces the expiry of a collection that the writer found empty. Another client may have refilled and renewed it

@@ -320,6 +320,39 @@ fn value_created_without_a_primary_outlives_the_expiry_of_a_deleted_one() {
 }
 
 #[test]
+fn new_collection_outlives_an_earlier_expiry_that_the_delete_has_missed() {
+    run_regions(&[3, 3], |drill| {
+        let old_values = [
+            ("small", insert("old"), Expiry::After(Duration::from_hours(1))),
+            ("permanent", insert("old"), Expiry::Never),
+            ("large", Update::Set(numbers(0..300)), Expiry::Never),
+            ("counter", add(1), Expiry::After(Duration::from_hours(1))),
+        ];
+        let mut keys = Vec::new();
+        for bucket in ["default", "redis.0"] {
+            for (name, update, expiry) in &old_values {
+                let name = key(bucket, *name);
+                drill.update(0, &name, update.clone(), *expiry);
+                keys.push(name);
+            }
+        }
+        drill.wait(2);
+        drill.split(&[3, 4, 5], 20);
+        for name in &keys {
+            let renewal = Mutation::Renew(Some(drill.in_seconds(100)));
+            assert_eq!(drill.write(3, name, renewal), Ok(()));
+            drill.wait(1);
+            assert_eq!(drill.write(0, name, Mutation::Delete), Ok(()));
+            drill.update(0, name, insert("new"), Expiry::Never);
+        }
+        drill.wait(150);
+        for name in &keys {
+            assert_eq!(drill.get(3, name).as_deref(), Ok(r#"["new"]"#), "{name}");
+        }
+    });
+}
+
+#[test]
 fn update_long_after_a_delete_in_another_region_keeps_the_expiry_that_it_saw() {
     run_regions(&[3, 3], |drill| {
         let keys = [("set", insert("item")), ("counter", add(1))]
