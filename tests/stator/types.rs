@@ -295,6 +295,17 @@ fn plain_value_is_renewed_until_it_is_deleted() {
 }
 
 #[test]
+fn context_of_a_first_page_spares_a_changed_member() {
+    let (_dir, node) = Node::standalone(&[]);
+    post(&node, "carts/ann", &json!({"fields": {"apple": {"add": 2}, "pear": {"add": 1}}}));
+    let page = node.send(&Request::get("/v1/kv/carts/ann?limit=10"));
+    post(&node, "carts/ann", &json!({"fields": {"apple": {"add": 1}}}));
+    let delete = Request::new("DELETE", "/v1/kv/carts/ann").context(&page);
+    assert_eq!(node.send(&delete).status, 204);
+    assert_eq!(get(&node, "carts/ann"), json!({"apple": 3}));
+}
+
+#[test]
 fn emptied_set_cannot_be_renewed() {
     let (_dir, node) = Node::standalone(&[]);
     let post = |query: &str, body: &str| {

@@ -85,6 +85,14 @@ impl Db<'_> {
         Box::pin(self.load_full_value(key, reply)).await
     }
 
+    /// Reads an object's own row. As after [`Self::get`], the context lists the members of a small collection.
+    pub async fn get_head(&self, key: &ObjectKey) -> Result<GetResponse, Error> {
+        if key.bucket().is_strong() {
+            return self.get_row(key.clone()).await;
+        }
+        Ok(GetResponse { members: None, ..TypedObject::read_whole(self, key).await?.reply })
+    }
+
     /// Like [`Self::get`], but waits until as many regions have the result as a write would need.
     pub async fn get_confirmed(&self, key: &ObjectKey) -> Result<GetResponse, Error> {
         let reads = ConfirmedReads::new(self);

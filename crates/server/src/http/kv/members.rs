@@ -67,7 +67,9 @@ async fn read(db: &Db<'_>, key: &ObjectKey, params: &QueryParams) -> HandlerResu
 /// Returns a page of members as a document of the collection's type, with the object's headers.
 async fn page(db: &Db<'_>, key: &ObjectKey, params: &QueryParams, limit: u32) -> HandlerResult {
     let cursor = params.get("after").map_or(Ok(0), str::parse).map_err(|_| invalid_cursor())?;
-    let reply = db.get_row(key.clone()).await.map_err(Problem::from_read)?;
+    // A client may check out with the first page's context.
+    let reply = if cursor == 0 { db.get_head(key).await } else { db.get_row(key.clone()).await };
+    let reply = reply.map_err(Problem::from_read)?;
     let (head, now) =
         (GetResponse { state: outline(reply.state.clone(), false), ..reply }, clock::now());
     let not_found = || get::not_found(key, &head).extend_headers(&get::common_headers(&head));
