@@ -437,3 +437,17 @@ fn reading_a_partition_raises_no_version() {
     put(&node, "/v1/kv/strong.jobs/lock", "1");
     assert!(version(&node, "lock") < 1_000_000_000);
 }
+
+#[test]
+fn older_command_gets_no_object_that_it_would_take_for_damaged() {
+    let (_dir, node) = Node::standalone(&["--partitions", "1"]);
+    // The older command doesn't name its format.
+    let has_refusal = || {
+        let read = |first: u32| Request::get(format!("/v1/backup/0?leaves={first}-{}", first + 63));
+        (0..4096).step_by(64).any(|first| node.send(&read(first)).status == 409)
+    };
+    put(&node, "/v1/kv/sessions/ann", "1");
+    assert!(!has_refusal());
+    assert_eq!(node.send(&Request::new("POST", "/v1/kv/sessions/ann?renew=3600")).status, 204);
+    wait_until("the renewed value is refused", || has_refusal().then_some(()));
+}

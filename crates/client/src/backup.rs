@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use stator_core::feature::DataFormat;
 use stator_core::object::Hex;
 use stator_core::protocol::copy::{Copied, CopyAsk, CopyRequest};
 use stator_wire::proto;
@@ -85,7 +86,8 @@ impl Client {
                 write!(path, "&from={}", Hex(from)).expect("writing to a String can't fail");
             }
         }
-        let call = Call::get(path);
+        let mut call = Call::get(path);
+        call.headers.insert("stator-data-format", u16::from(DataFormat::CURRENT.0).into());
         let effect = call.effect;
         let response = self.fetch_ok(call).await?;
         proto::decode_copy_response(response.into_body())

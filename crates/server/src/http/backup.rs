@@ -9,13 +9,15 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
-use http::{HeaderValue, Method, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use serde::{Deserialize, Serialize};
+use stator_core::encoded::EncodedState;
+use stator_core::feature::DataFormat;
 use stator_core::lifecycle::Databases;
 use stator_core::membership::admin::AdminRequest;
 use stator_core::merkle::LeafIndex;
 use stator_core::protocol::collect::CollectRound;
-use stator_core::protocol::copy::{CopyAsk, CopyRequest, MAX_LEAVES_COPIED};
+use stator_core::protocol::copy::{CopyAnswer, CopyAsk, CopyRequest, MAX_LEAVES_COPIED};
 use stator_core::protocol::query::Query;
 use stator_core::token::{Partition, PartitionCount};
 use stator_wire::proto;
@@ -29,6 +31,8 @@ use crate::http::{body, json};
 
 /// Query parameters of `GET /v1/backup/{partition}`.
 pub(super) const PARAMS: &[&str] = &["round", "leaves", "from"];
+/// The newest data format that the client reads.
+const DATA_FORMAT: HeaderName = HeaderName::from_static("stator-data-format");
 /// Enough for as many users as nodes can gossip in one frame, in base64.
 const MAX_SETTINGS_BYTES: usize = stator_wire::frame::MAX_FRAME / 2 * 3;
 const ADMIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
@@ -150,6 +154,7 @@ pub(super) async fn replica(api: SharedApi, request: Request) -> HandlerResult {
         let detail = "the node was too busy to answer: try again shortly";
         return Err(Problem::new(kind::OVERLOADED, detail));
     };
+    check_format(request.headers(), &copy_response.answer)?;
     let mut bytes = BytesMut::new();
     proto::encode_copy_response(&copy_response, &mut bytes);
     let mut response = Response::new(Body::from(bytes.freeze()));
@@ -157,6 +162,21 @@ pub(super) async fn replica(api: SharedApi, request: Request) -> HandlerResult {
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Ok(response)
+}
+
+/// Refuses objects that the client can't decode. An older command would take them for damaged, and still report success.
+fn check_format(headers: &HeaderMap, answer: &CopyAnswer) -> Result<(), Problem> {
+    let CopyAnswer::Objects { objects, .. } = answer else { return Ok(()) };
+    let format = headers.get(DATA_FORMAT).and_then(|number| number.to_str().ok()?.parse().ok());
+    let is_new = |state: &EncodedState| state.decode().is_ok_and(|row| row.needs_third_format());
+    if format.map(DataFormat) >= Some(DataFormat::THIRD)
+        || !objects.iter().any(|(_, state)| is_new(state))
+    {
+        return Ok(());
+    }
+    let detail =
+        "this command is too old for the cluster's data: run the `stator` of the nodes' release";
+    Err(Problem::new(kind::OLD_NODES, detail))
 }
 
 /// Parses numbers and ranges, such as `0-63,70`.

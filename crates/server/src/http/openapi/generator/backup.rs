@@ -60,14 +60,15 @@ pub(super) fn replica() -> PathItems {
         "backup",
         "This node's replica of a partition.",
         "For `stator backup`: the sums of its Merkle tree's leaves, or all objects of some leaves, in the \
-         format of messages between nodes.",
+         format of messages between nodes. Objects of data format 3 need the header `Stator-Data-Format: 3`.",
     );
     let response =
         ResponseBuilder::new().description("An encoded message.").content(parts::BYTES, bytes());
     let read = with_query_params(read, backup::PARAMS)
         .parameter(in_path("partition", "The number of the partition, from 0.", "0"))
         .response("200", response);
-    parts::read_only_path("/v1/backup/{partition}", "getBackup", read, &[NAME, PARAMS, BUSY])
+    let errors = [NAME, PARAMS, BUSY, &[kind::OLD_NODES]];
+    parts::read_only_path("/v1/backup/{partition}", "getBackup", read, &errors)
 }
 
 /// `/v1/cluster/rescue`.
