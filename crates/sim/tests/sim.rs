@@ -410,6 +410,7 @@ fn abandoned_sessions_are_freed_after_all_faults() {
     }
 }
 
+/// In this seed, a move's Paxos rounds also meet cold disks, a limit of four requests and a dead owner.
 #[test]
 fn full_disk_queue_is_no_reason_for_hints_in_other_zones() {
     let sweep = Sweep { seeds: 200..201, minutes: 1, nodes: None, life: Life::All };

@@ -26,6 +26,8 @@ pub mod heal;
 mod responder;
 mod schedule;
 mod states;
+
+pub(crate) use states::MAX_UNDECIDED_KEYS;
 mod streams;
 
 use std::collections::VecDeque;

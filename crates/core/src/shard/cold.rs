@@ -23,6 +23,7 @@ use crate::protocol::request::{NewValue, Operation, Precedence, PutRequest, Requ
 use crate::protocol::snapshot::MemberQuery;
 use crate::protocol::store::{Keyspace, ReadPriority, Warmup};
 use crate::repair::exchange;
+use crate::repair::exchange::MAX_UNDECIDED_KEYS;
 use crate::replica::{
     InMemory, Need, cached_versions, in_memory, index_progress, warm_changes, warm_keys, warm_list,
     warm_members, warm_objects, warm_tokens,
@@ -238,6 +239,11 @@ impl Shard {
                 message: ShardMessage::Replicate { purpose: Purpose::Repair, .. },
                 ..
             } => is_full,
+            // An exchange retries its rounds together. With fewer places, each owner might answer other rounds, for ever.
+            Input::Peer { message: ShardMessage::Paxos { .. }, .. } => {
+                let places = self.config.max_requests.div_ceil(2).max(MAX_UNDECIDED_KEYS);
+                is_full || self.parking.request_count() >= places
+            }
             // Peers leave half of the places to this node's clients.
             Input::Peer { .. } => {
                 is_full || 2 * self.parking.request_count() >= self.config.max_requests

@@ -26,7 +26,7 @@ const MAX_PULL_BATCH_SIZE: usize = 256;
 /// No more states are requested while this many bytes are unsynced.
 const MAX_UNSYNCED_BYTES: usize = 1 << 20;
 /// The maximum number of concurrent Paxos rounds for strong keys.
-const MAX_UNDECIDED_KEYS: usize = 64;
+pub(crate) const MAX_UNDECIDED_KEYS: usize = 64;
 /// Leaf comparison pauses while this many tokens are waiting to be pushed.
 const MAX_PUSH_BACKLOG: usize = 4096;
 
