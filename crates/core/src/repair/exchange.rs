@@ -26,9 +26,9 @@ pub mod heal;
 mod responder;
 mod schedule;
 mod states;
+mod streams;
 
 pub(crate) use states::MAX_UNDECIDED_KEYS;
-mod streams;
 
 use std::collections::VecDeque;
 
