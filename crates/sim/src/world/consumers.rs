@@ -17,7 +17,7 @@ use stator_core::time::{Deadline, Instant};
 use super::World;
 use crate::event::{DisplayKey, Event, Process};
 use crate::inspect::durable_object;
-use crate::node::{CHANGE_RETENTION, StopState};
+use crate::node::{CHANGE_RETENTION, Node, StopState};
 use crate::payload::verify_payload;
 use crate::rng::{Chance, Rng};
 
@@ -112,7 +112,15 @@ impl World {
     fn connect_consumer(&mut self, number: usize) {
         let consumer = &mut self.consumers.all[number];
         consumer.connection = None;
-        let node = consumer.rng.pick(&self.nodes);
+        // In the end, it gets the addresses of the members: 13 of 14 nodes may have left.
+        let is_listed = |node: &&Node| {
+            !self.healing || node.is_up() && node.view(&self.layout).ring_for_feed().is_some()
+        };
+        let listed: Vec<&Node> = self.nodes.iter().filter(is_listed).collect();
+        if listed.is_empty() {
+            return;
+        }
+        let node = *consumer.rng.pick(&listed);
         if !node.is_up() || node.stop != StopState::Running {
             return;
         }
