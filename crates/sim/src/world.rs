@@ -68,7 +68,6 @@ use rollbacks::Snapshot;
 use rounds::Rounds;
 use sessions::Sessions;
 use stator_core::hints::HintLimits;
-use stator_core::protocol::effect::DiskLevel;
 use stator_core::ring::{Ring, RingVersion};
 use stator_core::time::{Instant, Stamp, WallTime};
 use stator_core::token::Partition;
@@ -232,8 +231,8 @@ pub struct World {
     victims: BTreeSet<usize>,
     /// The site that a fault has destroyed, until the replicas have converged.
     lost_site: Option<Site>,
-    /// The highest level to which a fault has filled a disk.
-    fullest_disk: DiskLevel,
+    /// When the last critical disk has room again.
+    critical_disk_until: Option<Instant>,
     /// Partitions of lost stores that have not been refilled.
     lost_partitions: BTreeMap<(usize, Partition), Loss>,
     /// Damaged objects by node and key.
@@ -514,7 +513,7 @@ impl World {
             armed_faults: BTreeSet::new(),
             data_loss_node: None,
             lost_site: None,
-            fullest_disk: DiskLevel::Enough,
+            critical_disk_until: None,
             victims,
             lost_partitions: BTreeMap::new(),
             damaged: BTreeMap::new(),

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use stator_core::identity::NodeId;
 use stator_core::object::Content;
+use stator_core::protocol::effect::DiskLevel;
 use stator_core::protocol::request::{
     ClientRequest, ClientRequestId, ClientResult, Operation, Precedence, PutRequest, RequestError,
     Response,
@@ -216,9 +217,11 @@ impl World {
 
     /// Whether a call is a delete that must work on a full disk. Only a long key waits, while a disk is critical.
     fn needs_no_space(&self, call: CallId) -> bool {
+        let was_critical = self.critical_disk_until >= Some(self.history.call(call).started_at);
+        let fullest_disk = if was_critical { DiskLevel::Critical } else { DiskLevel::Reserve };
         self.history.write_of(call).is_some_and(|(key, index)| {
             !matches!(self.history.keys[key].writes[index].kind, WriteKind::Value(_))
-                && self.fullest_disk.fits_tombstone(&self.layout.keys[key])
+                && fullest_disk.fits_tombstone(&self.layout.keys[key])
         })
     }
 

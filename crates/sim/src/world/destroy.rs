@@ -193,9 +193,11 @@ impl World {
         // Only the life `all` has sessions.
         let is_critical = self.sessions.is_some() && self.rng.roll(Chance::percent(40));
         let level = if is_critical { DiskLevel::Critical } else { DiskLevel::Reserve };
-        self.fullest_disk = self.fullest_disk.max(level);
         self.broadcast_to_shards(node, &Input::Disk(level));
         let duration = self.rng.exponential(Duration::from_secs(20));
+        if is_critical {
+            self.critical_disk_until = self.critical_disk_until.max(Some(self.now.after(duration)));
+        }
         self.schedule(duration, Event::Recover(node));
         true
     }

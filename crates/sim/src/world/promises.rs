@@ -8,6 +8,7 @@ use stator_core::protocol::effect::{Effect, Input};
 use stator_core::protocol::message::{RequestId, ShardMessage};
 use stator_core::ring::RingVersion;
 use stator_core::strong::{PaxosRequest, PaxosResponse};
+use stator_core::time::Instant;
 
 use super::World;
 use crate::event::Process;
@@ -73,7 +74,12 @@ impl World {
 
     /// Checks that a version returned to a client is durable on a majority. Valid only for keys that are
     /// never deleted.
-    pub(super) fn check_returned_version(&mut self, key: &ObjectKey, version: u64) {
+    pub(super) fn check_returned_version(
+        &mut self,
+        key: &ObjectKey,
+        version: u64,
+        started_at: Instant,
+    ) {
         // If rings change, a late response may come from former owners.
         if self.is_elastic() || version == 0 {
             return;
@@ -84,6 +90,7 @@ impl World {
             // The disk may have been wiped while the response was on its way.
             self.data_loss_node == Some(index)
                 || self.lost_site == Some(self.layout.sites[index])
+                    && self.data_loss_at >= started_at
                 || state.is_some_and(|state| state.version >= version)
         };
         let indices = owners.iter().map(|&owner| self.layout.index_of(owner));

@@ -242,13 +242,14 @@ impl World {
     /// Checks a node's response and schedules its delivery.
     pub(super) fn send_strong_response(&mut self, id: u64, reply: ClientResult) {
         let request = self.strong.pending.get(&(id - FIRST_REQUEST_ID));
-        let key = request.map(|request| self.history.strong.calls[request.call].key);
-        if let (Some(key), Ok(Response::Strong(response))) = (key, &reply)
+        let call = request.map(|request| &self.history.strong.calls[request.call]);
+        if let (Some(&StrongCall { key, started_at, .. }), Ok(Response::Strong(response))) =
+            (call, &reply)
             && let StrongOutcome::State(state) | StrongOutcome::Refused(_, state) =
                 &response.outcome
             && self.history.strong.append_only[key]
         {
-            self.check_returned_version(&self.strong.keys[key].clone(), state.version);
+            self.check_returned_version(&self.strong.keys[key].clone(), state.version, started_at);
         }
         let delay = self.strong.rng.duration(Duration::from_micros(50), Duration::from_millis(1));
         self.schedule(delay, Event::StrongResponse(id - FIRST_REQUEST_ID, Box::new(reply)));
