@@ -23,7 +23,7 @@ pub(crate) struct CommandWrite {
     pub(crate) precedence: Precedence,
 }
 
-/// The commands that are to be minted together.
+/// The commands that are to be minted together. They have all seen the same read.
 pub(crate) struct CommandWrites<'a> {
     /// The object's head.
     pub(crate) key: &'a ObjectKey,
@@ -123,7 +123,7 @@ impl CommandWrites<'_> {
                 let row = OpenRow { stored, state, dot: None, is_changed: false, is_named: false };
                 open.insert(key.clone(), row);
             }
-            before.push(self.merge_seen(&open[key].state, change)?);
+            before.push(self.merge_seen(&open[key], change)?);
         }
         if let Some(change) = &command.head {
             self.check_head(change, &before[0], precedence)?;
@@ -165,7 +165,17 @@ impl CommandWrites<'_> {
         Ok(Receipt { stamp, head, members: receipts.collect() })
     }
 
-    fn merge_seen(&self, current: &ObjectState, change: &Change) -> Result<ObjectState, MintError> {
+    fn merge_seen<Stored>(
+        &self,
+        row: &OpenRow<Stored>,
+        change: &Change,
+    ) -> Result<ObjectState, MintError> {
+        let current = &row.state;
+        // The commands share one read, so the first to edit a row has merged it for all.
+        if row.dot.is_some() {
+            debug_assert!(change.seen.as_ref().is_none_or(|seen| current.supersedes(&seen.state)));
+            return Ok(current.clone());
+        }
         match merge_seen(current.clone(), change, change.was_read_before(self.round)) {
             // The row is only passed on, and the round has probably collected it everywhere.
             Err(MintError::Outdated) if change.edits.is_empty() => Ok(current.clone()),
