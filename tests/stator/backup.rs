@@ -444,7 +444,7 @@ fn older_command_gets_no_object_that_it_would_take_for_damaged() {
     // The older command doesn't name its format.
     let has_refusal = || {
         let read = |first: u32| Request::get(format!("/v1/backup/0?leaves={first}-{}", first + 63));
-        (0..4096).step_by(64).any(|first| node.send(&read(first)).status == 409)
+        (0..4096).step_by(64).any(|first| node.send(&read(first)).status == 403)
     };
     put(&node, "/v1/kv/sessions/ann", "1");
     assert!(!has_refusal());

@@ -176,7 +176,7 @@ fn check_format(headers: &HeaderMap, answer: &CopyAnswer) -> Result<(), Problem>
     }
     let detail =
         "this command is too old for the cluster's data: run the `stator` of the nodes' release";
-    Err(Problem::new(kind::OLD_NODES, detail))
+    Err(Problem::new(kind::OLD_CLIENT, detail))
 }
 
 /// Parses numbers and ranges, such as `0-63,70`.

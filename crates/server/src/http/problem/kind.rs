@@ -54,6 +54,8 @@ pub(crate) const USER_EXISTS: Kind = kind(409, "user-exists", "The user exists")
 pub(crate) const LOCKED_OUT: Kind =
     kind(409, "locked-out", "Nobody could administer the cluster any more");
 pub(crate) const OLD_NODES: Kind = kind(409, "old-nodes", "Some nodes run an older version");
+/// Older backup commands repeat a request after any status but 401 and 403.
+pub(crate) const OLD_CLIENT: Kind = kind(403, "old-client", "The client is too old for this data");
 pub(crate) const BUCKET_FULL: Kind = kind(429, "bucket-full", "The bucket has reached its size");
 pub(crate) const RATE_LIMITED: Kind = kind(429, "too-fast", "Too many requests a second");
 pub(crate) const FORBIDDEN: Kind = kind(403, "forbidden", "The token is wrong");

@@ -67,7 +67,7 @@ pub(super) fn replica() -> PathItems {
     let read = with_query_params(read, backup::PARAMS)
         .parameter(in_path("partition", "The number of the partition, from 0.", "0"))
         .response("200", response);
-    let errors = [NAME, PARAMS, BUSY, &[kind::OLD_NODES]];
+    let errors = [NAME, PARAMS, BUSY, &[kind::OLD_CLIENT]];
     parts::read_only_path("/v1/backup/{partition}", "getBackup", read, &errors)
 }
 
