@@ -102,11 +102,16 @@ fn ignored_deletes_are_named_and_hold_back_renewal() {
     for line in ["SADD cart a b", "PEXPIREAT cart 4102444800000", "SET session v"] {
         redis.command(line);
     }
+    for line in ["SADD swapped old", "EXPIRE swapped 5000", "SADD emptied old"] {
+        redis.command(line);
+    }
     assert_eq!(cluster.converge("2m"), Ok(()));
     cluster.nodes[..2].iter_mut().for_each(Node::kill);
     cluster.wait_down(2, "n1");
     cluster.wait_down(2, "n2");
-    for line in ["SREM cart a", "PERSIST cart", "DEL session"] {
+    let swap =
+        ["DEL swapped", "SADD swapped new", "DEL emptied", "SADD emptied a", "SREM emptied a"];
+    for line in ["SREM cart a", "PERSIST cart", "DEL session"].into_iter().chain(swap) {
         assert_eq!(redis.command(line), ":1", "{line}");
     }
     cluster.nodes[2].stop();
@@ -121,11 +126,17 @@ fn ignored_deletes_are_named_and_hold_back_renewal() {
         "not deleted: redis.0/cart, member a:",
         "not deleted: redis.0/session:",
         "skipped: redis.0/cart:",
+        "not deleted: redis.0/emptied, member old:",
     ];
     assert!(expected.iter().all(|line| stderr(&output).contains(line)), "{output:?}");
     let mut redis = Redis::connect(&node.resp);
     assert_eq!(redis.command("PEXPIRETIME cart"), ":4102444800000");
     assert_eq!(redis.command("GET session"), "v");
+    // A collection round may have come first, and made the swap doubtful.
+    assert_success(&node.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]));
+    assert_eq!(redis.command("SMEMBERS swapped"), "[new]");
+    assert_eq!(redis.command("TTL swapped"), ":-1");
+    assert_eq!(redis.command("SMEMBERS emptied"), "[old]");
 }
 
 #[test]

@@ -46,6 +46,9 @@ pub struct RescueRequest {
     /// Whether this is the head of a set or map of which the removed node has no member.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_empty: bool,
+    /// For a removed member, whether its set or map was replaced: deleted, and given other members.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_replaced: bool,
     /// For the head of a set or map, whether the cluster still has a member that the removed node had removed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_ignored_removal: bool,
@@ -104,6 +107,7 @@ impl RescueRequest {
             cluster_round: None,
             head_expires_at: None,
             is_empty: false,
+            is_replaced: false,
             has_ignored_removal: false,
             check_delete: false,
         }

@@ -38,7 +38,7 @@ pub use compact::{compact_row, is_past_retention, retention_end, without_deleted
 pub(crate) use counter_base::{CounterExpiry, counter_base};
 pub use document::{Document, Kind, Tally, TypeError, Update, parse_score};
 pub use head_rank::{has_rival_heads, member_rank, rank_to_confirm, was_confirmed, was_emptied};
-pub use removal::{Removal, RemovalPlan, member_fingerprints};
+pub use removal::{Removal, RemovalPlan, last_exact_delete, member_fingerprints};
 pub use row::{Head, member_value};
 pub(crate) use runs::{created_at as counter_created_at, deleted as deleted_runs};
 pub use score::{Positions, Rank, Score, ScoreRange, parse_bound};

@@ -40,6 +40,8 @@ pub struct RescuedRow {
     pub head_expires_at: Option<WallTime>,
     /// Whether this is the head of a set or map of which that node has no member.
     pub is_empty: bool,
+    /// For a removed member, whether its set or map was replaced: deleted, and given other members.
+    pub is_replaced: bool,
     /// For the head of a set or map, whether [`Db::check_delete`] has found a removal in any member.
     pub has_ignored_removal: bool,
 }
@@ -147,7 +149,7 @@ impl RescuedRow {
 }
 
 impl Db<'_> {
-    /// Restores a rescued row. The head of a set or map must be rescued before its members.
+    /// Restores a rescued row. The head of a set or map must be rescued after its replaced members, and before the others.
     pub async fn rescue(
         &self,
         key: &ObjectKey,
@@ -156,7 +158,14 @@ impl Db<'_> {
     ) -> Result<RescueOutcome, Error> {
         let (view, now) = (self.node.view(), self.now());
         if !verdict::is_visible(key, &row.state, None, now) && row.fence.is_none() {
-            return self.check_delete(key, &row.state).await;
+            let outcome = self.check_delete(key, &row.state).await?;
+            let has_successor = row.is_replaced
+                && key.is_member()
+                && row.head_expires_at.is_none_or(|at| at > now)
+                && self.has_format(DataFormat::THIRD);
+            if outcome == RescueOutcome::Known || !has_successor {
+                return Ok(outcome);
+            }
         }
         // A member that has expired with its collection is reported through the head.
         if row.head_expires_at.is_some_and(|at| at <= now) {
@@ -265,6 +274,11 @@ impl Db<'_> {
         if generation.is_some_and(|current| current != key.generation()) {
             return Ok(RescueOutcome::Known);
         }
+        if row.is_replaced && key.is_member() && !has_value(key, &row.state, None) {
+            return self
+                .merge_removal(key, row, policy, Seen { round: round.0, ..reply.seen() })
+                .await;
+        }
         if !verdict::has_unseen_write(&row.state, current) {
             return self.judge_unmerged(key, &row.state, reply).await;
         }
@@ -316,6 +330,26 @@ impl Db<'_> {
         let seen = Some(Seen { round: round.0, generation, state: row.state.clone() });
         put(self, key.clone(), Change { seen, head_stamps, ..Change::default() }).await?;
         Ok(outcome)
+    }
+
+    /// Removes a member that a replacement has dropped. Otherwise `{role: admin}`, replaced by `{name: ann}`, would end
+    /// with both fields.
+    async fn merge_removal(
+        &self,
+        key: &ObjectKey,
+        row: &RescuedRow,
+        policy: DoubtfulPolicy,
+        read: Seen,
+    ) -> Result<RescueOutcome, Error> {
+        // The new members are skipped then too.
+        if policy == DoubtfulPolicy::Skip && row.may_be_collected(CollectRound(read.round)) {
+            return Ok(RescueOutcome::Doubtful);
+        }
+        let head_stamps = Some((self.read_head(key, &read.state).await?.floor, Stamp::default()));
+        let state = row.state.clone().with_rule(read.state.rule());
+        let seen = Some(Seen { state, ..read });
+        put(self, key.clone(), Change { seen, head_stamps, ..Change::default() }).await?;
+        Ok(RescueOutcome::Merged)
     }
 
     /// Reads a member's head. If that hides the member, it asks all replicas, since a weak quorum may miss the head that was

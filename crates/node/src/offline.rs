@@ -16,7 +16,7 @@ use stator_core::replica::{Rounds, StoreKey, decode_record};
 use stator_core::ring::Ring;
 use stator_core::time::Stamp;
 use stator_core::token::Token;
-use stator_core::types::{Head, member_value};
+use stator_core::types::{Head, last_exact_delete, member_value};
 use stator_store::{DiskEngine, DiskSettings, Gap, OpenedStore};
 
 use crate::error::StartError;
@@ -47,6 +47,8 @@ pub struct OfflineStore {
     all_upgraded: bool,
     /// A stack of the remaining scans, with the current one on top.
     scans: Vec<Scan>,
+    /// The last set or map that was searched for a live member, and whether it is empty. Its rows lie together.
+    last_search: Option<(ObjectKey, bool)>,
     data_dir: DataDir,
 }
 
@@ -98,6 +100,8 @@ pub struct OfflineObject {
     pub fence: Option<u64>,
     /// Whether this is the head of a set or map of which the node has no member.
     pub is_empty: bool,
+    /// Whether this member was removed by a replacement of its set or map, or by a delete that other members have followed.
+    pub is_replaced: bool,
 }
 
 impl OfflineStore {
@@ -142,6 +146,7 @@ impl OfflineStore {
             all_upgraded: facts.common_format() >= DataFormat::SECOND,
             ring,
             scans: scans.collect(),
+            last_search: None,
             data_dir,
         })
     }
@@ -240,35 +245,61 @@ impl OfflineStore {
         Ok(())
     }
 
-    /// Adds a member's head, or whether a head has members.
-    fn with_context(&self, object: OfflineObject, owner: Option<NodeId>) -> OfflineObject {
-        let context = if object.key.is_member() {
-            // Only the head shows whether the member was deleted or has expired.
-            let head = self.head(&object.key, owner);
-            head.map(|head| (head, false))
-                .map_err(|reason| format!("its set or map is unreadable: {reason}"))
-        } else {
-            let is_empty = self.is_empty_collection(&object);
-            is_empty.map(|is_empty| (None, is_empty)).map_err(|error| error.to_string())
-        };
-        match context {
-            Ok((head, is_empty)) => OfflineObject { head, is_empty, ..object },
-            Err(reason) => OfflineObject { state: Err(reason), ..object },
+    fn with_context(&mut self, mut object: OfflineObject, owner: Option<NodeId>) -> OfflineObject {
+        if let Err(reason) = self.add_context(&mut object, owner) {
+            object.state = Err(reason);
         }
+        object
+    }
+
+    /// Adds a member's head, or whether a head has members.
+    fn add_context(
+        &mut self,
+        object: &mut OfflineObject,
+        owner: Option<NodeId>,
+    ) -> Result<(), String> {
+        if !object.key.is_member() {
+            let head = object.state.as_ref().map(Head::from_state).unwrap_or_default();
+            object.is_empty =
+                self.is_empty_collection(&object.key, &head).map_err(|error| error.to_string())?;
+            return Ok(());
+        }
+        // Only the head shows whether the member was deleted or has expired.
+        let head_row = self
+            .head_row(&object.key, owner)
+            .map_err(|reason| format!("its set or map is unreadable: {reason}"))?;
+        let Some(head_row) = head_row else { return Ok(()) };
+        let head = Head::from_state(&head_row);
+        let is_deleted = |state: &ObjectState| {
+            member_value(state, Stamp::default()).is_none()
+                && Some(state.newest_stamp()) <= last_exact_delete(&head_row)
+        };
+        if object.state.as_ref().is_ok_and(is_deleted) {
+            object.is_replaced =
+                self.has_members(object.key.head(), &head).map_err(|error| error.to_string())?;
+        }
+        object.head = Some(head);
+        Ok(())
+    }
+
+    fn has_members(&mut self, key: ObjectKey, head: &Head) -> Result<bool, StoreError> {
+        let is_empty = match &self.last_search {
+            Some((last, is_empty)) if *last == key => *is_empty,
+            _ => self.is_empty_collection(&key, head)?,
+        };
+        self.last_search = Some((key, is_empty));
+        Ok(!is_empty && head.stored_container().is_some() && !head.is_deleted)
     }
 
     /// Whether this is a head without a live member among the node's objects and hints.
-    fn is_empty_collection(&self, object: &OfflineObject) -> Result<bool, StoreError> {
-        let head = object.state.as_ref().map(Head::from_state).unwrap_or_default();
-        let Some(container) = head.value.and_then(|value| value.kind().container()) else {
-            return Ok(false);
-        };
+    fn is_empty_collection(&self, key: &ObjectKey, head: &Head) -> Result<bool, StoreError> {
+        let Some(container) = head.stored_container() else { return Ok(false) };
         let is_member = |row: OfflineObject| {
-            row.key.is_member_of(&object.key)
+            row.key.is_member_of(key)
                 && row.key.member().is_some_and(|(kind, _)| kind == container)
                 && row.state.is_ok_and(|state| member_value(&state, head.floor).is_some())
         };
-        let (first, last) = object.key.token().member_range();
+        let (first, last) = key.token().member_range();
         for keyspace in [Keyspace::Objects, Keyspace::Hints] {
             let mut range = StoreKey::range(first, last);
             loop {
@@ -289,7 +320,11 @@ impl OfflineStore {
     }
 
     /// Looks up a member's head in the hints for `owner`, or in the node's own objects if `owner` is `None`.
-    fn head(&self, member: &ObjectKey, owner: Option<NodeId>) -> Result<Option<Head>, String> {
+    fn head_row(
+        &self,
+        member: &ObjectKey,
+        owner: Option<NodeId>,
+    ) -> Result<Option<ObjectState>, String> {
         let (keyspace, key) = match owner {
             Some(owner) => {
                 (Keyspace::Hints, HintKey::new(owner, &member.head()).as_bytes().clone())
@@ -301,7 +336,7 @@ impl OfflineStore {
         };
         let row = self.decode_row(keyspace, ScanItem { key, value: Ok(value) });
         let (head, _) = row.ok_or("its record is malformed")?;
-        Ok(Some(Head::from_state(&head.state?)))
+        head.state.map(Some)
     }
 
     /// Decodes one row. For a hint, also returns the hint's owner. Returns `None` if even the object's name
@@ -333,7 +368,16 @@ impl OfflineStore {
             }
         };
         let round = self.rounds.get(self.ring.partition_of(key.token())).0;
-        Some((OfflineObject { key, state, round, head: None, fence, is_empty: false }, owner))
+        let object = OfflineObject {
+            key,
+            state,
+            round,
+            head: None,
+            fence,
+            is_empty: false,
+            is_replaced: false,
+        };
+        Some((object, owner))
     }
 }
 

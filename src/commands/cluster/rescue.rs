@@ -162,14 +162,10 @@ async fn restore(
     with_doubtful: bool,
     json: bool,
 ) -> CommandResult {
-    let rescue = Rescue {
+    let mut rescue = Rescue {
         owners: Owners::discover(&client).await?,
-        heads_with_removals: if with_doubtful {
-            HashSet::new()
-        } else {
-            find_ignored_removals(&client, source, node_data).await?
-        },
-        has_missed_rows: node_data.has_missed_rows(),
+        heads_with_removals: HashSet::new(),
+        has_missed_rows: false,
         client,
         source,
         removals: node_data.removals(),
@@ -179,6 +175,8 @@ async fn restore(
         has_failed_request: AtomicBool::new(false),
     };
     let (mut totals, mut max_version) = (Totals::default(), None);
+    rescue.heads_with_removals = rescue.send_removals(node_data, &mut totals).await?;
+    rescue.has_missed_rows = node_data.has_missed_rows();
     let mut raise_result = Ok(());
     loop {
         let batch = node_data.next_batch().map_err(read_error)?;
@@ -220,31 +218,6 @@ async fn restore(
 fn read_error(error: StoreError) -> Failure {
     Failure::new(format!("can't read the rest of the node's store: {error}"))
         .with_advice("check the disk, and run the command again")
-}
-
-/// Finds the sets and maps that keep, or may keep, a member that the node had removed.
-async fn find_ignored_removals(
-    client: &Client,
-    source: RescueSource,
-    node_data: &mut OfflineStore,
-) -> Result<HashSet<ObjectKey>, Failure> {
-    let check = async |object: OfflineObject| {
-        let Ok(state) = object.state else { return Some(object.key.head()) };
-        let mut request = RescueRequest::new(&object.key, &Seen { state, ..Seen::default() });
-        request.source = Some(source);
-        request.check_delete = true;
-        let result = retry(|| client.rescue(&request)).await;
-        (!matches!(result, Ok(RescueResponse::Known))).then(|| object.key.head())
-    };
-    let mut heads = HashSet::new();
-    loop {
-        let batch = node_data.next_removals().map_err(read_error)?;
-        if batch.is_empty() {
-            return Ok(heads);
-        }
-        let results = stream::iter(batch).map(check).buffer_unordered(CONCURRENCY);
-        heads.extend(results.collect::<Vec<_>>().await.into_iter().flatten());
-    }
 }
 
 /// Describes each part of the directory that a rescue doesn't read, and the way out.
@@ -300,6 +273,46 @@ impl Rescue {
         Ok(())
     }
 
+    /// Applies the removals of replacements. Returns the sets and maps that keep, or may keep, a removed member.
+    async fn send_removals(
+        &self,
+        node_data: &mut OfflineStore,
+        totals: &mut Totals,
+    ) -> Result<HashSet<ObjectKey>, Failure> {
+        let send = async |object: OfflineObject| (self.send_removal(&object).await, object.key);
+        let mut heads = HashSet::new();
+        loop {
+            let batch = node_data.next_removals().map_err(read_error)?;
+            if batch.is_empty() {
+                return Ok(heads);
+            }
+            let mut results = stream::iter(batch).map(send).buffer_unordered(CONCURRENCY);
+            while let Some((response, key)) = results.next().await {
+                match response {
+                    Some(RescueResponse::Known) => {}
+                    Some(RescueResponse::Merged) => totals.put_back += 1,
+                    _ => _ = heads.insert(key.head()),
+                }
+            }
+        }
+    }
+
+    /// Returns `None` on any failure. The row is sent again with the other members, and reported then.
+    async fn send_removal(&self, object: &OfflineObject) -> Option<RescueResponse> {
+        if object.is_replaced {
+            return self.send(object).await.ok();
+        }
+        // The outcome would only make the head doubtful.
+        if self.with_doubtful {
+            return Some(RescueResponse::Known);
+        }
+        let state = object.state.clone().ok()?;
+        let mut request = RescueRequest::new(&object.key, &Seen { state, ..Seen::default() });
+        request.source = Some(self.source);
+        request.check_delete = true;
+        retry(|| self.client.rescue(&request)).await.ok()
+    }
+
     async fn send(&self, object: &OfflineObject) -> Result<RescueResponse, String> {
         let OfflineObject { key, round, head, fence, .. } = object;
         let state = match &object.state {
@@ -327,6 +340,7 @@ impl Rescue {
         request.removals = self.removals;
         request.fence = *fence;
         request.is_empty = object.is_empty;
+        request.is_replaced = object.is_replaced;
         request.has_ignored_removal =
             self.has_missed_rows || self.heads_with_removals.contains(key);
         request.head_expires_at =

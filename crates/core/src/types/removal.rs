@@ -133,6 +133,12 @@ impl Removal {
     }
 }
 
+/// The stamp of the last exact delete or replacement that a head records. The members that it removed have that stamp too.
+pub fn last_exact_delete(head: &ObjectState) -> Option<Stamp> {
+    let marks = head.entries().iter().filter(|entry| matches!(entry.cell, Cell::Deleted(_)));
+    marks.map(|mark| mark.stamp).max()
+}
+
 /// The members for the context of a read, or `None` unless it is a small collection in a bucket with siblings.
 pub fn member_fingerprints<'a>(
     row: &ObjectState,

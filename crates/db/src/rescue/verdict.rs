@@ -236,18 +236,14 @@ pub(super) fn acts_as_delete(rescued: &ObjectState, current: &ObjectState, now: 
     !theirs.has_plain_value(rescued, now) && theirs.container(now).is_some_and(removes)
 }
 
-/// Whether removed members would stay for good. The last removal clears the expiry, and so does an insertion after an
-/// exact delete, but a rescue applies no removals.
+/// Whether removed members would stay for good. The last removal clears the expiry, but a rescue applies only the
+/// removals of a replacement.
 fn keeps_removed_members(current: &ObjectState, merged: &ObjectState, now: WallTime) -> bool {
     let (ours, result) = (Head::from_state(current), Head::from_state(merged));
-    let is_new_delete = |entry: &Entry| {
-        matches!(entry.cell, Cell::Deleted(_)) && !current.vector().covers(entry.dot)
-    };
-    let was_recreated = result.expires_at.is_none() && merged.entries().iter().any(is_new_delete);
     ours.expires_at.is_some_and(|at| at > now)
         && !ours.is_deleted
         && has_same_members(&ours, &result)
-        && result.container(now).is_some_and(|kind| was_recreated || was_emptied(merged, kind))
+        && result.container(now).is_some_and(|kind| was_emptied(merged, kind))
 }
 
 /// Whether a renewal would prolong members that have expired in the cluster, or that the node had removed.

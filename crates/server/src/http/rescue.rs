@@ -121,6 +121,7 @@ fn parse(body: Bytes) -> Result<ParsedRequest, Box<dyn std::error::Error>> {
         cluster_round: request.cluster_round.map(CollectRound),
         head_expires_at: request.head_expires_at.map(WallTime::from_millis),
         is_empty: request.is_empty,
+        is_replaced: request.is_replaced,
         has_ignored_removal: request.has_ignored_removal,
     };
     let policy = if request.with_doubtful { DoubtfulPolicy::Merge } else { DoubtfulPolicy::Skip };

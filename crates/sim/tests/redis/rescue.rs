@@ -527,9 +527,6 @@ fn exact_delete_is_neither_applied_nor_undone() {
     send(&pair.removed, &["DEL k"]);
     assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Merge), Known);
     assert_eq!(pair.rescue_members(Container::Set, &["a"]), [DeleteIgnored]);
-    // The new set has no expiry, so the deleted member would stay for good.
-    send(&pair.removed, &["SADD k b"]);
-    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Merge), Conflict(RescueConflict::Refilled));
     assert_eq!(pair.cluster.command(0, "TTL k"), Reply::Integer(10));
 
     let pair = Pair::new();
@@ -539,6 +536,33 @@ fn exact_delete_is_neither_applied_nor_undone() {
     send(&pair.removed, &["SADD k unseen"]);
     assert_eq!(pair.rescue_members(Container::Set, &["a", "unseen"]), [Known, Merged]);
     assert_eq!(pair.cluster.command(0, "SCARD k"), Reply::Integer(1));
+}
+
+#[test]
+fn replacement_is_rescued_whole_or_not_at_all() {
+    for first_write in ["HSET k role admin", "HINCRBY k role 5"] {
+        let pair = Pair::new();
+        send(&pair.removed, &[first_write, "EXPIRE k 10"]);
+        pair.rescue_members(Container::Map, &["role"]);
+        send(&pair.cluster, &["HSET k unseen 1"]);
+        send(&pair.removed, &["DEL k", "HSET k name ann"]);
+        let dropped = member(Container::Map, "role");
+        let row = RescuedRow { is_replaced: true, ..pair.row(&dropped) };
+        let head_expires_at = Some(db(&pair.cluster).now());
+        let expired = RescuedRow { head_expires_at, ..row.clone() };
+        assert_eq!(pair.rescue_row(&dropped, &expired), DeleteIgnored);
+        pair.pass_collection_round();
+        assert_eq!(pair.rescue_row(&dropped, &row), Doubtful);
+
+        let row = RescuedRow { round: CollectRound(5), removals: Some(0), ..row };
+        assert_eq!([(); 2].map(|()| pair.rescue_row(&dropped, &row)), [Merged, Known]);
+        for key in [head(), member(Container::Map, "name")] {
+            assert_eq!(pair.rescue(&key, DoubtfulPolicy::Merge), Merged);
+        }
+        for (line, expected) in [("HEXISTS k role", 0), ("HLEN k", 2), ("TTL k", -1)] {
+            assert_eq!(pair.cluster.command(0, line), Reply::Integer(expected), "{line}");
+        }
+    }
 }
 
 #[test]

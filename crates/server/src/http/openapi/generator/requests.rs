@@ -156,6 +156,7 @@ fn rescue() -> Value {
         "cluster_round": property("integer", "For a strong key, the highest collection round of its present owners."),
         "head_expires_at": property("integer", "For a member, when its set or map expires, in Unix milliseconds."),
         "is_empty": property("boolean", "Whether this is the head of a set or map of which that node has no member."),
+        "is_replaced": property("boolean", "For a removed member, whether its set or map was deleted and given other members."),
         "has_ignored_removal": property("boolean", "For the head of a set or map, whether the cluster still has a member that the node had removed."),
         "check_delete": property("boolean", "Merges nothing, and only checks whether the outcome would be `delete-ignored`."),
     });
