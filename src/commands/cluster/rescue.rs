@@ -176,6 +176,7 @@ async fn restore(
     };
     let (mut totals, mut max_version) = (Totals::default(), None);
     rescue.heads_with_removals = rescue.send_removals(node_data, &mut totals).await?;
+    let applied_removals = totals.put_back;
     rescue.has_missed_rows = node_data.has_missed_rows();
     let mut raise_result = Ok(());
     loop {
@@ -201,6 +202,8 @@ async fn restore(
             totals.record(&key, &result);
         }
     }
+    // The applied removals were sent again with the other members.
+    totals.known = totals.known.saturating_sub(applied_removals);
     totals.unreadable = node_data.unreadable;
     // This counts as a collection round, so it waits until no row needs another attempt.
     if !with_doubtful && !rescue.has_failed_request.load(Relaxed) {
