@@ -102,16 +102,16 @@ fn ignored_deletes_are_named_and_hold_back_renewal() {
     for line in ["SADD cart a b", "PEXPIREAT cart 4102444800000", "SET session v"] {
         redis.command(line);
     }
-    for line in ["SADD swapped old", "EXPIRE swapped 5000", "SADD emptied old"] {
+    for line in ["SADD swapped old older", "EXPIRE swapped 5000", "SADD emptied old"] {
         redis.command(line);
     }
     assert_eq!(cluster.converge("2m"), Ok(()));
     cluster.nodes[..2].iter_mut().for_each(Node::kill);
     cluster.wait_down(2, "n1");
     cluster.wait_down(2, "n2");
-    let swap =
-        ["DEL swapped", "SADD swapped new", "DEL emptied", "SADD emptied a", "SREM emptied a"];
-    for line in ["SREM cart a", "PERSIST cart", "DEL session"].into_iter().chain(swap) {
+    let swap = ["DEL swapped", "SADD swapped new", "SADD swapped old", "SREM swapped old"];
+    let wipe = ["DEL emptied", "SADD emptied a", "SREM emptied a"];
+    for line in ["SREM cart a", "PERSIST cart", "DEL session"].into_iter().chain(swap).chain(wipe) {
         assert_eq!(redis.command(line), ":1", "{line}");
     }
     cluster.nodes[2].stop();

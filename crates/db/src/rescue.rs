@@ -157,15 +157,11 @@ impl Db<'_> {
         policy: DoubtfulPolicy,
     ) -> Result<RescueOutcome, Error> {
         let (view, now) = (self.node.view(), self.now());
-        if !verdict::is_visible(key, &row.state, None, now) && row.fence.is_none() {
-            let outcome = self.check_delete(key, &row.state).await?;
-            let has_successor = row.is_replaced
-                && key.is_member()
-                && row.head_expires_at.is_none_or(|at| at > now)
-                && self.has_format(DataFormat::THIRD);
-            if outcome == RescueOutcome::Known || !has_successor {
-                return Ok(outcome);
-            }
+        if !verdict::is_visible(key, &row.state, None, now)
+            && row.fence.is_none()
+            && !self.applies_removal(key, row)
+        {
+            return self.check_delete(key, &row.state).await;
         }
         // A member that has expired with its collection is reported through the head.
         if row.head_expires_at.is_some_and(|at| at <= now) {
@@ -219,10 +215,7 @@ impl Db<'_> {
         key: &ObjectKey,
         state: &ObjectState,
     ) -> Result<RescueOutcome, Error> {
-        let (view, bucket) = (self.node.view(), key.bucket());
-        let is_strong = bucket.is_strong()
-            || bucket.redis_database().is_some_and(|database| view.is_strong_database(database));
-        if is_strong || view.lifecycles.generation(bucket) != key.generation() {
+        if !self.can_merge(key) {
             return Ok(RescueOutcome::Known);
         }
         let reply = self.get_row(key.clone()).await?;
@@ -233,6 +226,25 @@ impl Db<'_> {
             return Ok(RescueOutcome::Known);
         }
         self.judge_unmerged(key, state, reply).await
+    }
+
+    /// Whether a row's bucket still exists, and isn't strong.
+    fn can_merge(&self, key: &ObjectKey) -> bool {
+        let view = self.node.view();
+        let bucket = key.bucket();
+        let is_strong = bucket.is_strong()
+            || bucket.redis_database().is_some_and(|database| view.is_strong_database(database));
+        !is_strong && view.lifecycles.generation(bucket) == key.generation()
+    }
+
+    /// Whether the row is a removed member of a replacement whose new members can be restored.
+    fn applies_removal(&self, key: &ObjectKey, row: &RescuedRow) -> bool {
+        row.is_replaced
+            && key.is_member()
+            && !has_value(key, &row.state, None)
+            && row.head_expires_at.is_none_or(|at| at > self.now())
+            && self.has_format(DataFormat::THIRD)
+            && self.can_merge(key)
     }
 
     /// The outcome for a row that has nothing to restore: whether merging it would remove anything from the cluster's row.
@@ -274,10 +286,8 @@ impl Db<'_> {
         if generation.is_some_and(|current| current != key.generation()) {
             return Ok(RescueOutcome::Known);
         }
-        if row.is_replaced && key.is_member() && !has_value(key, &row.state, None) {
-            return self
-                .merge_removal(key, row, policy, Seen { round: round.0, ..reply.seen() })
-                .await;
+        if self.applies_removal(key, row) {
+            return self.merge_removal(key, row, policy, GetResponse { round, ..reply }).await;
         }
         if !verdict::has_unseen_write(&row.state, current) {
             return self.judge_unmerged(key, &row.state, reply).await;
@@ -333,21 +343,25 @@ impl Db<'_> {
     }
 
     /// Removes a member that a replacement has dropped. Otherwise `{role: admin}`, replaced by `{name: ann}`, would end
-    /// with both fields.
+    /// with both fields. The cluster may not have the member yet: another node's rescue could bring it.
     async fn merge_removal(
         &self,
         key: &ObjectKey,
         row: &RescuedRow,
         policy: DoubtfulPolicy,
-        read: Seen,
+        reply: GetResponse,
     ) -> Result<RescueOutcome, Error> {
-        // The new members are skipped then too.
-        if policy == DoubtfulPolicy::Skip && row.may_be_collected(CollectRound(read.round)) {
-            return Ok(RescueOutcome::Doubtful);
+        let state = row.state.clone().with_rule(reply.state.rule());
+        if reply.state.supersedes(&state) {
+            return Ok(RescueOutcome::Known);
         }
-        let head_stamps = Some((self.read_head(key, &read.state).await?.floor, Stamp::default()));
-        let state = row.state.clone().with_rule(read.state.rule());
-        let seen = Some(Seen { state, ..read });
+        // The new members are skipped then too.
+        if policy == DoubtfulPolicy::Skip && row.may_be_collected(reply.round) {
+            let is_known = self.judge_unmerged(key, &state, reply).await? == RescueOutcome::Known;
+            return Ok(if is_known { RescueOutcome::Known } else { RescueOutcome::Doubtful });
+        }
+        let head_stamps = Some((self.read_head(key, &reply.state).await?.floor, Stamp::default()));
+        let seen = Some(Seen { state, ..reply.into_seen() });
         put(self, key.clone(), Change { seen, head_stamps, ..Change::default() }).await?;
         Ok(RescueOutcome::Merged)
     }

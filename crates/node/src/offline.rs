@@ -100,7 +100,7 @@ pub struct OfflineObject {
     pub fence: Option<u64>,
     /// Whether this is the head of a set or map of which the node has no member.
     pub is_empty: bool,
-    /// Whether this member was removed by a replacement of its set or map, or by a delete that other members have followed.
+    /// Whether this is a removed member of a set or map that was replaced: deleted, and given other members.
     pub is_replaced: bool,
 }
 
@@ -270,11 +270,9 @@ impl OfflineStore {
             .map_err(|reason| format!("its set or map is unreadable: {reason}"))?;
         let Some(head_row) = head_row else { return Ok(()) };
         let head = Head::from_state(&head_row);
-        let is_deleted = |state: &ObjectState| {
-            member_value(state, Stamp::default()).is_none()
-                && Some(state.newest_stamp()) <= last_exact_delete(&head_row)
-        };
-        if object.state.as_ref().is_ok_and(is_deleted) {
+        let is_removed = |state: &ObjectState| member_value(state, Stamp::default()).is_none();
+        // A later removal counts too. After `DEL`, `SADD a` and `SREM a`, it is all that shows the delete of the old `a`.
+        if object.state.as_ref().is_ok_and(is_removed) && last_exact_delete(&head_row).is_some() {
             object.is_replaced =
                 self.has_members(object.key.head(), &head).map_err(|error| error.to_string())?;
         }

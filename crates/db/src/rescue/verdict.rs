@@ -8,7 +8,7 @@ use stator_core::protocol::collect::CollectRound;
 use stator_core::replica::LINEAGE_SPAN;
 use stator_core::strong::Revision;
 use stator_core::time::{Stamp, WallTime};
-use stator_core::types::{Document, Head, Kind, member_value, was_emptied};
+use stator_core::types::{Document, Head, Kind, last_exact_delete, member_value, was_emptied};
 
 use super::RescueOutcome::{Conflict, Known, Superseded};
 use super::{RescueConflict, RescueOutcome, RescuedRow, RowSource};
@@ -258,8 +258,10 @@ pub(super) fn prolongs_dead_members(
         ours.expires_at.is_some_and(|at| result.expires_at.is_none_or(|renewed| renewed > at));
     // A node with a ring of its own may have collected the tombstones of its removals.
     let may_have_removals = row.has_ignored_removal || row.source == RowSource::Diverged;
+    // A replacement has removed the expired members.
+    let is_replaced = last_exact_delete(merged) > last_exact_delete(current);
     is_prolonged
-        && (ours.has_expired(now) || may_have_removals)
+        && (ours.has_expired(now) && !is_replaced || may_have_removals)
         && has_same_members(&ours, &result)
         && result.container(now).is_some()
 }

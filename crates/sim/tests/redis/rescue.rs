@@ -566,6 +566,27 @@ fn replacement_is_rescued_whole_or_not_at_all() {
 }
 
 #[test]
+fn replacement_outlives_the_old_expiry_and_an_older_nodes_rescue() {
+    let pair = Pair::new();
+    let [old, late, new] = ["old", "late", "new"].map(|name| member(Container::Set, name));
+    send(&pair.removed, &["SADD k old", "EXPIRE k 10"]);
+    pair.rescue_members(Container::Set, &["old"]);
+    send(&pair.removed, &["SADD k late"]);
+    let from_older_node = pair.row(&late);
+    send(&pair.removed, &["DEL k", "SADD k new", "EXPIRE k 9000"]);
+    pair.cluster.state().millis += 20_000;
+    for key in [&old, &late] {
+        let row = RescuedRow { is_replaced: true, ..pair.row(key) };
+        assert_eq!(pair.rescue_row(key, &row), Merged);
+    }
+    for key in [head(), new] {
+        assert_eq!(pair.rescue(&key, DoubtfulPolicy::Skip), Merged);
+    }
+    assert_eq!(pair.rescue_row(&late, &from_older_node), Known);
+    assert_eq!(pair.cluster.command(0, "SCARD k"), Reply::Integer(1));
+}
+
+#[test]
 fn row_from_earlier_round_is_merged_only_on_request() {
     let pair = Pair::new();
     send(&pair.removed, &["INCRBY k 5"]);
