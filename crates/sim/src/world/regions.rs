@@ -16,7 +16,7 @@ use super::tasks::SimulatedNode;
 use crate::event::{Event, OperatorAction};
 use crate::faults::{FaultKind, MAX_REGION_CUT};
 use crate::history::Write;
-use crate::inspect::{covers_write, durable_object, durable_states, is_collected};
+use crate::inspect::{covers_write, durable_object, durable_states, is_collected, latest_hint};
 use crate::layout::Layout;
 use crate::network::{Direction, Site};
 use crate::payload::CallId;
@@ -262,7 +262,15 @@ impl World {
                     "a listing"
                 }
                 ShardMessage::ForwardPut { .. } => "a forwarded put",
-                ShardMessage::Replicate { purpose: Purpose::Hint { .. }, .. } => "a hint",
+                ShardMessage::Replicate { purpose: Purpose::Hint { owner }, key, .. } => {
+                    // A dead owner's hint may be readdressed to a distant one, and then goes to that one's fallback.
+                    let is_handed_over = self.layout.site_of(*owner) == self.layout.site_of(*to)
+                        && latest_hint(&self.nodes[node].disk, key, *owner).is_some();
+                    if is_handed_over {
+                        continue;
+                    }
+                    "a hint"
+                }
                 _ => continue,
             };
             if self.layout.has_regions && is_distant(*to) {
