@@ -69,7 +69,7 @@ use rounds::Rounds;
 use sessions::Sessions;
 use stator_core::hints::HintLimits;
 use stator_core::ring::{Ring, RingVersion};
-use stator_core::time::{Instant, Stamp, WallTime};
+use stator_core::time::{ClusterClock, Instant, Stamp, WallTime};
 use stator_core::token::Partition;
 use stator_core::types::DEDUP_RETENTION;
 use strong::StrongClients;
@@ -256,6 +256,8 @@ pub struct World {
     key_stamps: BTreeMap<usize, Stamp>,
     /// The latest wall time at which each shard minted a write, across all workloads.
     mint_times: BTreeMap<(Process, u8), WallTime>,
+    /// The cluster's time in each shard's latest view.
+    shard_clocks: BTreeMap<(Process, u8), ClusterClock>,
     /// The snapshots for pending and past rollbacks, by node.
     snapshots: BTreeMap<usize, Snapshot>,
     /// When each shard first sent a request to a node with a hung disk, per hang.
@@ -527,6 +529,7 @@ impl World {
             key_stamps: BTreeMap::new(),
             choices: choices::ChoiceLog::new(rng.child("choices")),
             mint_times: BTreeMap::new(),
+            shard_clocks: BTreeMap::new(),
             snapshots: BTreeMap::new(),
             hung_requests: BTreeMap::new(),
             data_loss_at: Instant::default(),

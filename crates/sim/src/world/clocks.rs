@@ -109,8 +109,12 @@ impl World {
                 &format!("minted #{} with a stamp not above its previous one", call.0),
             );
         }
+        // After a stall, a shard works off its backlog before it gets its node's corrected time.
+        let system = self.nodes[process.node].now(self.now);
+        let shard_wall =
+            self.shard_clocks.get(&shard).map_or(wall, |clock| clock.correct(system).wall);
         let key_stamp = self.key_stamps.entry(key).or_default();
-        let limit = wall.after(MAX_CLOCK_SKEW).max(key_stamp.wall()).after(CARRY);
+        let limit = wall.max(shard_wall).after(MAX_CLOCK_SKEW).max(key_stamp.wall()).after(CARRY);
         *key_stamp = stamp.max(*key_stamp);
         if is_timely(&stamp) {
             self.stamps.insert(shard, stamp);

@@ -102,6 +102,9 @@ impl World {
         let pre_step = self.before_step(process, shard, &input);
         let incoming = self.incoming(&input);
         self.record_witness(process, &input);
+        if let Input::View(view) = &input {
+            self.shard_clocks.insert((process, shard), view.clock);
+        }
         self.releases.record_input(self.now, process, shard, &input);
         let node = &mut self.nodes[process.node];
         let now = node.now(self.now);
