@@ -41,8 +41,8 @@ pub enum StopState {
     Running,
     /// The node accepts no new calls and finishes the pending ones.
     Draining,
-    /// The node's shards know that the node is stopping.
-    ShardsNotified,
+    /// The node's shards have known since this time that the node is stopping.
+    ShardsNotified(Instant),
 }
 
 #[derive(Clone, Copy, Debug, Default)]

@@ -21,6 +21,10 @@ use crate::faults::FaultKind;
 use crate::network::Direction;
 use crate::node::StopState;
 
+/// How long a stopping node waits for its disk. Unlike a real one, it still reads its peers' requests, and those of
+/// collection rounds can keep a slow disk busy for ever.
+const STOP_TIMEOUT: Duration = Duration::from_mins(1);
+
 impl World {
     pub(super) fn cut(&mut self, direction: Direction, until: Instant) {
         if self.healing {
@@ -162,16 +166,18 @@ impl World {
             self.nodes[process.node].stop = StopState::Draining;
         }
         if self.nodes[process.node].pending_calls.is_empty()
-            && self.nodes[process.node].stop != StopState::ShardsNotified
+            && self.nodes[process.node].stop == StopState::Draining
         {
-            self.nodes[process.node].stop = StopState::ShardsNotified;
+            self.nodes[process.node].stop = StopState::ShardsNotified(self.now);
             self.delay_stop(process.node);
             self.broadcast_to_shards(process.node, &Input::Stopping);
             self.schedule(Duration::from_millis(20), Event::Stop(process));
             return;
         }
         let node = &self.nodes[process.node];
-        if !node.disk.is_idle() || !node.pending_calls.is_empty() {
+        let is_overdue =
+            matches!(node.stop, StopState::ShardsNotified(at) if self.now.since(at) > STOP_TIMEOUT);
+        if !node.disk.is_idle() && !is_overdue || !node.pending_calls.is_empty() {
             self.schedule(Duration::from_millis(20), Event::Stop(process));
             return;
         }
