@@ -14,6 +14,7 @@ mod deletes;
 mod expiry;
 mod failing_node;
 mod full_disk;
+mod guarantees;
 mod interruptions;
 mod large_store;
 mod last_copy;
