@@ -1,5 +1,5 @@
 //! Microbenchmarks for each stage of a request, showing the cost of allocations, copies and lookups. See
-//! `docs/performance.md` for end-to-end numbers.
+//! `docs/internals/measurements.md` for end-to-end numbers.
 //!
 //! ```text
 //! cargo bench --bench hot [-- FILTER]       shards, wire::, store::put ...

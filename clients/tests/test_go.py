@@ -4,6 +4,7 @@ import os
 import re
 import subprocess
 
+import pytest
 from go_adapter import CLIENTS, COPY, build, go
 from nodes import TIMEOUT, cluster
 
@@ -20,6 +21,9 @@ import (
 	stator "stator.invalid/client"
 )
 
+// Not every page uses it.
+var _ = slices.Max[[]int]
+
 func check(err error) {
 	if err != nil {
 		log.Panic(err)
@@ -31,11 +35,12 @@ SAMPLES}
 """
 
 
-def test_the_go_samples_print_what_their_comments_say(tmp_path):
-    page = (CLIENTS.parent / "docs/go.md").read_text()
+@pytest.mark.parametrize(("name", "min_count"), [("docs/clients.md", 2), ("clients/go/README.md", 10)])
+def test_the_go_samples_print_what_their_comments_say(tmp_path, name, min_count):
+    page = (CLIENTS.parent / name).read_text()
     samples = "\n".join(re.findall(r"^```go\n(.*?)^```", page, re.MULTILINE | re.DOTALL))
     expected = re.findall(r"fmt\.Println\(.*\) // (.*)", samples)
-    assert len(expected) >= 10
+    assert len(expected) >= min_count
     build()
     module = tmp_path / "manual"
     module.mkdir()

@@ -1,6 +1,6 @@
 """The shop of the Dynamo paper: catalogue, carts, stock, orders and sales rank.
 
-`examples/shop/run` runs it against the demo. docs/modelling.md explains its keys.
+`examples/shop/run` runs it against the demo. docs/recipes.md explains its orders.
 """
 
 import secrets

@@ -2,7 +2,7 @@
 # will soon if nobody acts; `severity: ticket` for what the cluster lives with for a while.
 #
 # Each alert says in `reason` what it means and in `action` what to do; docs/troubleshooting.md says more.
-# The metrics are those of docs/metrics.md; a test holds this file to it.
+# The metrics are those of docs/reference/metrics.md; a test holds this file to it.
 
 groups:
   - name: stator-nodes

@@ -1,4 +1,4 @@
-# Create the secrets first, and commit the ring afterwards: see "Kubernetes" in docs/packages.md.
+# Create the secrets first, and commit the ring afterwards: see "Kubernetes" in packaging/README.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: stator

@@ -1,5 +1,5 @@
 # The three secrets that the manifests use. They are not part of the kustomization, so that nobody applies these values;
-# docs/packages.md creates them with kubectl.
+# packaging/README.md creates them with kubectl.
 #
 # The cluster secret, as `stator secret` prints it. Change it in three rounds, and restart all pods after each:
 #   1. two lines: old, new

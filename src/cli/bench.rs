@@ -60,7 +60,7 @@ impl From<Distribution> for stator_bench::Distribution {
     stator bench --rate 5000 --mix put --plot put.svg --pid 4711,4712,4713\n  \
     stator bench --protocol resp --resp 127.0.0.1:7412 --pipeline 16 --mix load --keys 1000000\n  \
     stator bench --target redis --resp 127.0.0.1:6379 --wait 1 --mix put\n\
-    docs/benchmarking.md explains each figure.")]
+    docs/internals/benchmarking.md explains each figure.")]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(crate) struct BenchArgs {
     /// The protocol to use

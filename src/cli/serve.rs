@@ -89,7 +89,7 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "N")]
     pub(crate) replicas: Option<String>,
     /// With --init: make all Redis databases strong (a majority agrees on each change), so that SET NX and
-    /// INCR also work in database 0; for an existing cluster, use `stator bucket make-strong`
+    /// EVAL also work in database 0; for an existing cluster, use `stator bucket make-strong`
     #[arg(long)]
     pub(crate) strong_databases: bool,
     /// The number of threads that each serve a share of the keys; 0 means the number of cores minus one

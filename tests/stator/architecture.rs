@@ -52,14 +52,15 @@ fn documented_paths_exist() {
 }
 
 #[test]
-fn tests_cited_by_rules_and_traps_exist() {
+fn tests_cited_by_internals_exist() {
     let source_files = ["crates", "tests"].map(|dir| files(&path(dir), "rs"));
     let sources: String = source_files.into_iter().flatten().map(read).collect();
     let scripts = path("crates/core/testscripts");
-    for document in ["docs/internals/rules.md", "docs/internals/traps.md"] {
-        let text = read(document);
+    for (name, min_count) in [("rules", 40), ("traps", 40), ("guarantees", 20)] {
+        let document = format!("docs/internals/{name}.md");
+        let text = read(&document);
         let cited = test_names(&text);
-        assert!(cited.len() >= 40, "only {} tests are named in {document}", cited.len());
+        assert!(cited.len() >= min_count, "only {} tests are named in {document}", cited.len());
         let is_missing = |name: &&&str| {
             !sources.contains(&format!("fn {name}(")) && !scripts.join(name).exists()
         };

@@ -21,7 +21,18 @@ use session::Session;
 
 /// All documents, keyed by their path relative to the repository root.
 fn pages() -> BTreeMap<PathBuf, Page> {
-    let root_pages = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md"];
+    let root_pages = [
+        "README.md",
+        "ARCHITECTURE.md",
+        "CONTRIBUTING.md",
+        "CHANGELOG.md",
+        "clients/go/README.md",
+        "clients/python/README.md",
+        "clients/typescript/README.md",
+        "crates/client/README.md",
+        "examples/java/README.md",
+        "packaging/README.md",
+    ];
     let doc_pages = files(&path("docs"), "md");
     let relative = |file: PathBuf| file.strip_prefix(path("")).expect("below the root").to_owned();
     let pages =
@@ -87,22 +98,70 @@ fn summary_lists_every_page() {
     assert!(missing.is_empty(), "docs/SUMMARY.md does not name {missing:?}");
 }
 
+fn count_words(page: &Path) -> usize {
+    read(page).split_whitespace().count()
+}
+
 #[test]
 fn user_pages_stay_within_word_limit() {
-    const MAX_WORDS: usize = 3000;
-    const GENERATED: &str = "docs/reference";
-    let is_for_users = |page: &PathBuf| {
-        let is_exempt = page.starts_with("docs/internals") || page.starts_with(GENERATED);
-        page == Path::new("README.md") || page.starts_with("docs") && !is_exempt
+    let max_words = |page: &Path| match page.to_str().expect("a plain path") {
+        "docs/reference/commands.md" => None,
+        "docs/reference/edge-cases.md" => Some(5000),
+        name if name.starts_with("docs/internals") => None,
+        name => (name == "README.md" || name.starts_with("docs")).then_some(3000),
     };
-    let words = |page: PathBuf| (read(&page).split_whitespace().count(), page);
-    let mut word_counts: Vec<_> = pages().into_keys().filter(is_for_users).map(words).collect();
-    assert!(word_counts.len() >= 30, "only {} pages were found", word_counts.len());
-    word_counts.retain(|(words, _)| *words > MAX_WORDS);
-    assert!(
-        word_counts.is_empty(),
-        "split these pages of more than {MAX_WORDS} words: {word_counts:?}"
-    );
+    let limits: Vec<_> =
+        pages().into_keys().filter_map(|page| Some((max_words(&page)?, page))).collect();
+    assert!(limits.len() >= 30, "only {} pages were found", limits.len());
+    for (limit, page) in limits {
+        assert!(count_words(&page) <= limit, "{} has more than {limit} words", page.display());
+    }
+}
+
+#[test]
+fn manual_and_reference_stay_short() {
+    for (folder, limit) in [("docs", 25_000), ("docs/reference", 28_000)] {
+        let pages = pages().into_keys().filter(|page| page.parent() == Some(Path::new(folder)));
+        let words: usize = pages.map(|page| count_words(&page)).sum();
+        assert!((1..=limit).contains(&words), "{folder} has {words} words, and may have {limit}");
+    }
+}
+
+#[test]
+fn every_alert_has_an_entry_in_troubleshooting() {
+    let rules = read("ops/prometheus/alerts.yml");
+    let alerts: Vec<_> =
+        rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
+    assert!(alerts.len() >= 30, "only {} alerts were found", alerts.len());
+    let page = read("docs/troubleshooting.md");
+    for alert in alerts {
+        assert!(page.contains(&format!("`{alert}`")), "{alert} has no entry");
+    }
+}
+
+/// Errors, alerts and deployment files point to the manual: `see "Users" in docs/security.md`.
+#[test]
+fn pointers_to_the_manual_resolve() {
+    let pages = pages();
+    let extensions = ["rs", "yml", "yaml", "cfg", "toml"];
+    let folders = ["src", "crates", "ops", "packaging"].map(path);
+    let sources = folders.iter().flat_map(|folder| extensions.map(|kind| files(folder, kind)));
+    let mut pointer_count = 0;
+    for source in sources.flatten() {
+        let text = read(&source).replace("\\\"", "\"");
+        for (start, _) in text.match_indices(" docs/") {
+            let Some((name, _)) = text[start + 1..].split_once(".md") else { continue };
+            let page = pages.get(Path::new(&format!("{name}.md")));
+            let page = page.unwrap_or_else(|| panic!("{}: no page {name}", source.display()));
+            let heading =
+                text[..start].strip_suffix("\" in").and_then(|text| text.rsplit('"').next());
+            let anchor = heading.map(|heading| heading.to_lowercase().replace(' ', "-"));
+            let has_heading = anchor.is_none_or(|anchor| page.anchors.contains(&anchor));
+            assert!(has_heading, "{}: {name} has no heading {heading:?}", source.display());
+            pointer_count += 1;
+        }
+    }
+    assert!(pointer_count >= 10, "only {pointer_count} pointers were found");
 }
 
 /// Detects unknown commands, flags and values, but not missing arguments, since clap handles `--help` before
@@ -135,7 +194,7 @@ fn examples_produce_documented_results() {
     let mut session = Session::new(&cluster);
     let pages = pages();
     // Run the pages in reading order, since later ones rely on data from earlier ones.
-    let intro_pages = ["README.md", "docs/get-started.md", "docs/using.md"].map(PathBuf::from);
+    let intro_pages = ["README.md", "docs/get-started.md", "docs/keys.md"].map(PathBuf::from);
     let others = pages.keys().filter(|path| !intro_pages.contains(path));
     for path in intro_pages.iter().chain(others) {
         for line in pages[path].lines_in("sh") {

@@ -1,4 +1,4 @@
-//! Checks that a node serves exactly the metrics in docs/metrics.md, and that the alerts and the dashboard
+//! Checks that a node serves exactly the metrics in docs/reference/metrics.md, and that the alerts and the dashboard
 //! use only those.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,9 +19,9 @@ struct Metric {
     help: String,
 }
 
-/// Parses the table rows of docs/metrics.md: `| name | type | labels | meaning |`.
+/// Parses the table rows of docs/reference/metrics.md: `| name | type | labels | meaning |`.
 fn documented_metrics() -> BTreeMap<String, Metric> {
-    let text = read("docs/metrics.md");
+    let text = read("docs/reference/metrics.md");
     let mut metrics = BTreeMap::new();
     for line in text.lines().filter(|line| line.starts_with("| `")) {
         let cells: Vec<&str> = line.trim_matches('|').split(" | ").map(str::trim).collect();

@@ -1,4 +1,4 @@
-//! The command table. `COMMAND` reports it to clients, and `docs/redis.md` documents it.
+//! The command table. `COMMAND` reports it to clients, and `docs/reference/redis.md` documents it.
 
 use bytes::Bytes;
 

@@ -199,7 +199,7 @@ fn settings_page() -> String {
     let defaults = assert_success(&run(stator(&["serve", "--print-config"])));
     let mut page = format!(
         "# Settings\n\n{NOTICE}\n\n{}\n\nThe variable of a setting is its name in upper case after \
-         `STATOR_`, such as `STATOR_MAX_BUCKETS`.\nSee also [Planning a cluster](../planning.md#settings).\n\n\
+         `STATOR_`, such as `STATOR_MAX_BUCKETS`.\nSee also [Install](../production.md#settings).\n\n\
          | setting | flag | default | meaning |\n| --- | --- | --- | --- |\n",
         help.description[1..].join("\n\n")
     );

@@ -1,42 +1,42 @@
-//! Compiles and runs the samples in `docs/rust.md`.
+//! Compiles and runs the Rust samples of the manual and of the client's README.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
-use stator_client::types::ScoreQuery;
+use stator_client::types::{ScoreQuery, Update};
 use stator_client::{Bucket, Decided, KeysQuery, Merge, RingClient, RingOptions};
 
 use super::markdown::Page;
 use crate::harness::{Node, read};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct Cart {
+struct WishList {
     items: BTreeSet<String>,
 }
 
-impl Merge for Cart {
+impl Merge for WishList {
     fn merge(siblings: Vec<Self>) -> Self {
-        Self { items: siblings.into_iter().flat_map(|cart| cart.items).collect() }
+        Self { items: siblings.into_iter().flat_map(|list| list.items).collect() }
     }
 }
 
 async fn samples(endpoint: &str) -> Result<(), Box<dyn Error>> {
     let client = RingClient::new(RingOptions::new(endpoint.parse()?));
 
-    let carts: Bucket<Cart> = client.bucket("carts");
-    let add_apples = |cart: &mut Cart| {
-        cart.items.insert("apples".to_owned());
+    let wishes: Bucket<WishList> = client.bucket("wishes");
+    let add_apples = |list: &mut WishList| {
+        list.items.insert("apples".to_owned());
     };
-    let (cart, _) = carts.update_keeping_expiry("alice", add_apples).await?;
-    assert!(cart.items.contains("apples"));
+    let (list, _) = wishes.update_keeping_expiry("alice", add_apples).await?;
+    assert!(list.items.contains("apples"));
 
-    let puts = ["bob", "carol"].map(|key| (key, cart.clone(), None));
-    for result in carts.put_many(&puts).await? {
+    let puts = ["bob", "carol"].map(|key| (key, list.clone(), None));
+    for result in wishes.put_many(&puts).await? {
         result?;
     }
-    let found = carts.get_many(&["bob", "dave"]).await?;
+    let found = wishes.get_many(&["bob", "dave"]).await?;
     assert!(found[0].value.is_some() && found[1].value.is_none());
 
     let mut likes = client.counter("likes", "post-7").writer();
@@ -64,7 +64,7 @@ async fn samples(endpoint: &str) -> Result<(), Box<dyn Error>> {
     let settings = [("conflicts".into(), "lww".into()), ("ttl".into(), 1800.into())];
     client.http().set_bucket(b"logins", &settings.into_iter().collect()).await?;
 
-    let keys = client.keys(b"carts", KeysQuery::default());
+    let keys = client.keys(b"wishes", KeysQuery::default());
     let mut keys = keys.with_start("alice").with_end("carol").descending();
     assert_eq!(keys.next().await?.map(|entry| entry.key), Some("bob".into()));
 
@@ -72,30 +72,58 @@ async fn samples(endpoint: &str) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
+async fn manual_samples(endpoint: &str) -> Result<(), Box<dyn Error>> {
+    let client = RingClient::new(RingOptions::new(endpoint.parse()?));
+
+    client.map("carts", "ann").update("apple", Update::add(2.into())).await?;
+    let carts: Bucket<BTreeMap<String, i64>> = client.bucket("carts");
+    let (versions, context) = carts.siblings("ann").await?; // a map has only one
+    assert_eq!(versions[0]["apple"], 2);
+    carts.delete("ann", context.as_ref()).await?;
+
+    let logins: Bucket<String> = client.bucket("logins");
+    logins.put("4f2a", &"ann".to_owned(), None).await?;
+    assert!(logins.expire("4f2a", Some(SystemTime::now() + Duration::from_mins(30))).await?);
+
+    if let Some(lock) = client.strong("strong.jobs").lock("report", Duration::from_mins(5)).await? {
+        println!("the fencing token is {}", lock.token());
+        lock.release().await?;
+    }
+    assert!(client.map("carts", "ann").fields().await?.is_empty());
+    Ok(())
+}
+
 #[test]
 fn samples_run() {
     let (_dir, node) = Node::standalone(&[]);
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    runtime.block_on(samples(&format!("http://{}", node.http))).expect("every call succeeds");
+    let endpoint = format!("http://{}", node.http);
+    runtime.block_on(samples(&endpoint)).expect("every call succeeds");
+    runtime.block_on(manual_samples(&endpoint)).expect("every call succeeds");
 }
 
 #[test]
-fn page_matches_samples() {
-    let documented = Page::parse(&read("docs/rust.md")).lines_in("rust");
-    assert!(documented.len() >= 20, "only {} lines were found", documented.len());
-    let mut source = include_str!("rust.rs").lines().map(str::trim);
-    for line in documented {
-        assert!(
-            source.any(|source_line| source_line == line),
-            "this line is missing or out of order in this file: {line}"
-        );
+fn pages_match_samples() {
+    for page in ["crates/client/README.md", "docs/clients.md"] {
+        let mut documented = Page::parse(&read(page)).lines_in("rust");
+        // This file imports the names of both pages together.
+        documented.retain(|line| !line.starts_with("use "));
+        assert!(documented.len() >= 10, "only {} lines were found in {page}", documented.len());
+        let mut source = include_str!("rust.rs").lines().map(str::trim);
+        for line in documented {
+            assert!(
+                source.any(|source_line| source_line == line),
+                "this line of {page} is missing or out of order in this file: {line}"
+            );
+        }
     }
 }
 
 #[test]
 fn documented_dependencies_match_workspace() {
     let manifest = |text: &str| text.parse::<toml::Table>().expect("TOML");
-    let documented = manifest(&Page::parse(&read("docs/rust.md")).lines_in("toml").join("\n"));
+    let documented =
+        manifest(&Page::parse(&read("crates/client/README.md")).lines_in("toml").join("\n"));
     let workspace = manifest(&read("Cargo.toml"));
     let dependencies = documented["dependencies"].as_table().expect("a table");
     assert_eq!(dependencies.keys().collect::<Vec<_>>(), ["serde", "stator-client", "tokio"]);

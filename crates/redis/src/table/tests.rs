@@ -62,7 +62,7 @@ fn database_and_bucket_forms_name_same_key() {
 
 #[test]
 fn every_command_is_documented() {
-    let manual = include_str!("../../../../docs/redis.md");
+    let manual = include_str!("../../../../docs/reference/redis.md");
     let rows: Vec<&str> = manual.lines().filter(|line| line.starts_with("| `")).collect();
     for (_, command) in commands() {
         let is_documented = rows.iter().any(|row| {
@@ -71,6 +71,6 @@ fn every_command_is_documented() {
                 .step_by(2)
                 .any(|usage| usage.split(' ').next() == Some(command.name))
         });
-        assert!(is_documented, "{} is not in docs/redis.md", command.name);
+        assert!(is_documented, "{} is not in docs/reference/redis.md", command.name);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Nothing is counted here. A scrape only reads counters that the node maintains anyway, so metrics add no
 //! cost to requests. Label cardinality is bounded: values are fixed words, members, shards or a limited set
-//! of buckets, never keys or clients. docs/metrics.md lists every metric, and a test checks it against the
+//! of buckets, never keys or clients. docs/reference/metrics.md lists every metric, and a test checks it against the
 //! output.
 //!
 //! ```text
