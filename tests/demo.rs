@@ -1,7 +1,6 @@
 //! Runs the demo's whole tour: every step passes, and no process is left running.
 //!
-//! This is a separate test binary, so that it runs alone: the tour has fixed time limits, and its six nodes
-//! can't share a small machine with the other tests' clusters.
+//! This is a separate test binary, so that it runs alone: the six nodes of the tour would starve the other tests' clusters.
 
 #[allow(dead_code, unused_imports, reason = "the other tests use all of it")]
 mod stator {

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::demo::cart::{CART, ensure, expect_value, fetch, new, options, put, text};
 use crate::demo::narrator::Narrator;
 use crate::demo::processes::Cluster;
-use crate::demo::wait::{DEFAULT_TIMEOUT, poll_until};
+use crate::demo::wait::{Patience, STALL_TIMEOUT, poll_until};
 use crate::failure::Failure;
 use crate::output;
 
@@ -268,16 +268,25 @@ async fn fill(clients: &[Client]) -> Result<(), Failure> {
     Ok(puts.buffer_unordered(FILL_CONCURRENCY).try_collect::<()>().await?)
 }
 
-/// Waits for the cluster to converge, as `stator verify` does. On timeout, the error gives the reasons.
+/// Waits for the cluster to converge, as `stator verify` does. If it stalls, the error gives the reasons.
 pub(super) async fn ensure_converged(client: &Client) -> Result<Verdict, Failure> {
-    let verdict = wait_for_convergence(client, DEFAULT_TIMEOUT).await?;
-    if verdict.is_converged() {
-        return Ok(verdict);
-    }
+    let mut patience = Patience::new(Instant::now());
+    let verdict = loop {
+        let verdict = wait_for_convergence(client, STALL_TIMEOUT).await?;
+        if verdict.is_converged() {
+            return Ok(verdict);
+        }
+        patience.record(verdict.reasons.len() as u64, Instant::now());
+        if patience.has_run_out(Instant::now()) {
+            break verdict;
+        }
+    };
     let reasons: Vec<String> = verdict.reasons.iter().take(3).map(ToString::to_string).collect();
-    let (waited, count) = (DEFAULT_TIMEOUT.as_secs(), verdict.reasons.len());
+    let count = verdict.reasons.len();
     let summary = reasons.join("; ");
-    Err(Failure::new(format!("not converged within {waited} s, for {count} reasons: {summary}")))
+    Err(Failure::new(format!(
+        "the replicas have stopped converging, for {count} reasons: {summary}"
+    )))
 }
 
 /// All hints, each with the node that stores it.

@@ -17,13 +17,11 @@ use crate::demo::narrator::Narrator;
 use crate::demo::ports::NodePorts;
 use crate::demo::processes::Cluster;
 use crate::demo::ring::{check_balance, draw};
-use crate::demo::wait::{poll_until, poll_with_timeout};
+use crate::demo::wait::{poll_until, poll_with_progress};
 use crate::demo::writer::{WriteStats, Writer};
 use crate::failure::Failure;
 use crate::output;
 
-/// How long moving the data may take.
-const TRANSFER_TIMEOUT: Duration = Duration::from_mins(3);
 /// How often progress is reported.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -69,11 +67,12 @@ pub(super) async fn grow(
     let started_at = Instant::now();
     founder.commit(plan.version).await?;
     let mut progress = Progress { narrator, started_at, last_report: started_at };
-    poll_with_timeout(TRANSFER_TIMEOUT, cluster, "the change is not settled", async || {
+    poll_with_progress(cluster, "the change is not settled", async |patience| {
         if new_client.ready().await.is_ok() {
             writer.enable_last_node();
         }
         if let Some(transition) = founder.cluster().await.ok()?.transition {
+            patience.record(transition.partitions_left, Instant::now());
             progress.report(&transition, &writer);
             return None;
         }

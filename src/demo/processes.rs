@@ -18,6 +18,8 @@ use crate::failure::{CommandResult, Failure};
 
 /// How long a node may take to stop before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Fewer than the default, since even an empty partition takes CPU time to move.
+const PARTITIONS: &str = "64";
 /// How often the demo checks that all nodes are still running.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The cache size of each node. Small, because all nodes share this machine's memory.
@@ -55,7 +57,7 @@ impl Cluster {
     /// Starts a node, with `--init` if it is the first and with `--join` otherwise.
     pub(super) fn add(&mut self, node: &NodePorts) -> Result<(), Failure> {
         let cluster_args = match self.nodes.first() {
-            None => vec!["--init".to_owned()],
+            None => ["--init", "--partitions", PARTITIONS].map(str::to_owned).to_vec(),
             Some(founder) => vec!["--join".to_owned(), founder.ports.advertised().to_string()],
         };
         let child = Some(self.spawn(node, &cluster_args)?);

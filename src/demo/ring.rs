@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use crate::demo::narrator::Narrator;
 use crate::demo::processes::Cluster;
-use crate::demo::wait::poll_until;
+use crate::demo::wait::{poll_until, poll_with_progress};
 use crate::failure::Failure;
 use crate::output;
 
@@ -37,9 +37,13 @@ pub(super) async fn form(
         ))?;
     }
     let mut ring_version = None;
+    let message = "not all nodes have the same settled ring";
     for client in clients {
-        let settled = poll_until(cluster, "not all nodes have the same settled ring", async || {
+        let settled = poll_with_progress(cluster, message, async |patience| {
             let cluster = client.cluster().await.ok()?;
+            if let Some(transition) = &cluster.transition {
+                patience.record(transition.partitions_left, Instant::now());
+            }
             let has_all_members = cluster.members.len() == clients.len();
             let all_up = cluster.members.iter().all(MemberDocument::is_up);
             let same_version = ring_version.is_none_or(|version| version == cluster.ring_version);
