@@ -5,6 +5,7 @@ import re
 import subprocess
 
 import pytest
+
 from go_adapter import CLIENTS, COPY, build, go
 from nodes import TIMEOUT, cluster
 

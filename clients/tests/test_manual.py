@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
+
 from adapters import WORK
 from nodes import TIMEOUT, cluster
 
