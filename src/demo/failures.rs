@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::demo::cart::{CART, ensure, expect_value, fetch, new, options, put, text};
 use crate::demo::narrator::Narrator;
 use crate::demo::processes::Cluster;
-use crate::demo::wait::{Patience, STALL_TIMEOUT, poll_until};
+use crate::demo::wait::{STALL_TIMEOUT, StallTimer, poll_until};
 use crate::failure::Failure;
 use crate::output;
 
@@ -270,14 +270,14 @@ async fn fill(clients: &[Client]) -> Result<(), Failure> {
 
 /// Waits for the cluster to converge, as `stator verify` does. If it stalls, the error gives the reasons.
 pub(super) async fn ensure_converged(client: &Client) -> Result<Verdict, Failure> {
-    let mut patience = Patience::new(Instant::now());
+    let mut timer = StallTimer::new(Instant::now());
     let verdict = loop {
         let verdict = wait_for_convergence(client, STALL_TIMEOUT).await?;
         if verdict.is_converged() {
             return Ok(verdict);
         }
-        patience.record(verdict.reasons.len() as u64, Instant::now());
-        if patience.has_run_out(Instant::now()) {
+        timer.record_progress(verdict.reasons.len() as u64, Instant::now());
+        if timer.has_expired(Instant::now()) {
             break verdict;
         }
     };

@@ -67,12 +67,12 @@ pub(super) async fn grow(
     let started_at = Instant::now();
     founder.commit(plan.version).await?;
     let mut progress = Progress { narrator, started_at, last_report: started_at };
-    poll_with_progress(cluster, "the change is not settled", async |patience| {
+    poll_with_progress(cluster, "the change is not settled", async |timer| {
         if new_client.ready().await.is_ok() {
             writer.enable_last_node();
         }
         if let Some(transition) = founder.cluster().await.ok()?.transition {
-            patience.record(transition.partitions_left, Instant::now());
+            timer.record_progress(transition.partitions_left, Instant::now());
             progress.report(&transition, &writer);
             return None;
         }

@@ -39,10 +39,10 @@ pub(super) async fn form(
     let mut ring_version = None;
     let message = "not all nodes have the same settled ring";
     for client in clients {
-        let settled = poll_with_progress(cluster, message, async |patience| {
+        let settled = poll_with_progress(cluster, message, async |timer| {
             let cluster = client.cluster().await.ok()?;
             if let Some(transition) = &cluster.transition {
-                patience.record(transition.partitions_left, Instant::now());
+                timer.record_progress(transition.partitions_left, Instant::now());
             }
             let has_all_members = cluster.members.len() == clients.len();
             let all_up = cluster.members.iter().all(MemberDocument::is_up);

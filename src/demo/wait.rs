@@ -12,25 +12,25 @@ use crate::failure::Failure;
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A deadline that moves whenever less work is left than ever before.
-pub(super) struct Patience {
+/// A timeout that restarts whenever less work is left than ever before.
+pub(super) struct StallTimer {
     least_left: u64,
     deadline: Instant,
 }
 
-impl Patience {
+impl StallTimer {
     pub(super) fn new(now: Instant) -> Self {
         Self { least_left: u64::MAX, deadline: now + STALL_TIMEOUT }
     }
 
-    pub(super) fn record(&mut self, left: u64, now: Instant) {
+    pub(super) fn record_progress(&mut self, left: u64, now: Instant) {
         if left < self.least_left {
             self.least_left = left;
             self.deadline = now + STALL_TIMEOUT;
         }
     }
 
-    pub(super) fn has_run_out(&self, now: Instant) -> bool {
+    pub(super) fn has_expired(&self, now: Instant) -> bool {
         now >= self.deadline
     }
 }
@@ -48,15 +48,15 @@ pub(super) async fn poll_until<T>(
 pub(super) async fn poll_with_progress<T>(
     cluster: &mut Cluster,
     message: &str,
-    mut poll: impl AsyncFnMut(&mut Patience) -> Option<T>,
+    mut poll: impl AsyncFnMut(&mut StallTimer) -> Option<T>,
 ) -> Result<T, Failure> {
-    let mut patience = Patience::new(Instant::now());
+    let mut timer = StallTimer::new(Instant::now());
     loop {
         cluster.check_alive()?;
-        if let Some(value) = poll(&mut patience).await {
+        if let Some(value) = poll(&mut timer).await {
             return Ok(value);
         }
-        if patience.has_run_out(Instant::now()) {
+        if timer.has_expired(Instant::now()) {
             let waited = STALL_TIMEOUT.as_secs();
             return Err(Failure::new(format!("{message}, after {waited} s without progress")));
         }
@@ -72,11 +72,11 @@ mod tests {
     fn only_progress_extends_the_wait() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let mut patience = Patience::new(start);
+        let mut timer = StallTimer::new(start);
         for (seconds, left) in [(50, 9), (100, 8), (150, 8), (155, 9), (159, 8)] {
-            assert!(!patience.has_run_out(at(seconds)));
-            patience.record(left, at(seconds));
+            assert!(!timer.has_expired(at(seconds)));
+            timer.record_progress(left, at(seconds));
         }
-        assert!(patience.has_run_out(at(160)));
+        assert!(timer.has_expired(at(160)));
     }
 }

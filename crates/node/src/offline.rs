@@ -271,7 +271,7 @@ impl OfflineStore {
         let Some(head_row) = head_row else { return Ok(()) };
         let head = Head::from_state(&head_row);
         let is_removed = |state: &ObjectState| member_value(state, Stamp::default()).is_none();
-        // A later removal counts too. After `DEL`, `SADD a` and `SREM a`, it is all that shows the delete of the old `a`.
+        // Later removals count too: after `DEL`, `SADD a` and `SREM a`, the row has only the last one, which also covers the old `a`.
         if object.state.as_ref().is_ok_and(is_removed) && last_exact_delete(&head_row).is_some() {
             object.is_replaced =
                 self.has_members(object.key.head(), &head).map_err(|error| error.to_string())?;

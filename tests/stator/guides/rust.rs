@@ -1,11 +1,11 @@
 //! Compiles and runs the Rust samples of the manual and of the client's README.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::error::Error;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use stator_client::types::{ScoreQuery, Update};
+use stator_client::types::ScoreQuery;
 use stator_client::{Bucket, Decided, KeysQuery, Merge, RingClient, RingOptions};
 
 use super::markdown::Page;
@@ -73,6 +73,11 @@ async fn samples(endpoint: &str) -> Result<(), Box<dyn Error>> {
 }
 
 async fn manual_samples(endpoint: &str) -> Result<(), Box<dyn Error>> {
+    use std::collections::BTreeMap;
+    use std::time::SystemTime;
+
+    use stator_client::types::Update;
+
     let client = RingClient::new(RingOptions::new(endpoint.parse()?));
 
     client.map("carts", "ann").update("apple", Update::add(2.into())).await?;
@@ -104,11 +109,9 @@ fn samples_run() {
 
 #[test]
 fn pages_match_samples() {
-    for page in ["crates/client/README.md", "docs/clients.md"] {
-        let mut documented = Page::parse(&read(page)).lines_in("rust");
-        // This file imports the names of both pages together.
-        documented.retain(|line| !line.starts_with("use "));
-        assert!(documented.len() >= 10, "only {} lines were found in {page}", documented.len());
+    for (page, min_count) in [("crates/client/README.md", 20), ("docs/clients.md", 10)] {
+        let documented = Page::parse(&read(page)).lines_in("rust");
+        assert!(documented.len() >= min_count, "only {} lines are in {page}", documented.len());
         let mut source = include_str!("rust.rs").lines().map(str::trim);
         for line in documented {
             assert!(
