@@ -1,11 +1,14 @@
 //! The lines of the manual's "Guarantees" that no checker states by itself.
 
+use std::time::Duration;
+
 use stator_core::object::context::SealedContext;
 use stator_core::object::{Metadata, ObjectKey, Value};
 use stator_core::time::WallTime;
 use stator_db::{Expiry, Mutation, Preconditions};
 
 use super::{Drill, add, key, run_drill};
+use crate::network::Direction;
 
 fn put(
     drill: &mut Drill,
@@ -32,14 +35,16 @@ fn read(drill: &mut Drill, node: usize, key: &ObjectKey) -> (u32, Option<SealedC
 #[test]
 fn sloppy_reads_see_the_last_write_in_a_healthy_cluster() {
     run_drill(5, 1, |drill| {
-        let [plain, counter] = ["plain", "counter"].map(|name| key("redis.0", name));
-        for pair in 0..25 {
-            let [writer, reader] = [pair / 5, pair % 5];
-            let text = ["on", "off"][pair % 2];
-            drill.set(writer, &plain, text, Expiry::Never);
-            assert_eq!(drill.get(reader, &plain).as_deref(), Ok(text));
-            drill.update(writer, &counter, add(1), Expiry::Never);
-            assert_eq!(drill.get(reader, &counter), Ok((pair + 1).to_string()));
+        let list = key("default", "list");
+        let nodes = drill.nodes_for(&list);
+        let late_primary = nodes[2];
+        // The third copy is still on its way when the put is acknowledged.
+        let until = drill.world.now.after(Duration::from_millis(300));
+        drill.world.cut(Direction { from: nodes[0], to: late_primary }, until);
+        put(drill, nodes[0], &list, "new", None);
+        assert!(drill.stores(nodes[1], &list) && !drill.stores(late_primary, &list));
+        for reader in [late_primary, nodes[3]] {
+            assert_eq!(drill.get(reader, &list).as_deref(), Ok("new"));
         }
     });
 }
