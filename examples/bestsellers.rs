@@ -7,7 +7,7 @@
 //! ```text
 //! stator demo                       (in another terminal; it prints the exact command for the next line)
 //! export STATOR_CLIENT_KEY=$(STATOR_SECRET_FILE=… stator secret --client)   (else over HTTP)
-//! cargo run --release --example bestsellers
+//! cargo run --example bestsellers
 //! ```
 //!
 //! Exits with status 1 if the stored counts don't match the sales.

@@ -6,7 +6,7 @@
 //! ```text
 //! stator demo                       (in another terminal; it prints the exact command for the next line)
 //! export STATOR_CLIENT_KEY=$(STATOR_SECRET_FILE=… stator secret --client)   (else over HTTP)
-//! cargo run --release --example cart
+//! cargo run --example cart
 //! ```
 //!
 //! Exits with status 1 if an acknowledged item is missing.

@@ -4,7 +4,7 @@
 //! ```text
 //! stator demo                       (in another terminal; it prints the exact command for the next line)
 //! export STATOR_CLIENT_KEY=$(STATOR_SECRET_FILE=… stator secret --client)   (else over HTTP)
-//! cargo run --release --example sessions
+//! cargo run --example sessions
 //! ```
 //!
 //! Exits with status 1 if a user missed their own write.

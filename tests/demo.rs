@@ -26,6 +26,7 @@ fn tour_passes_and_cleans_up() {
     assert_eq!(steps[0]["figures"]["nodes"], 5);
     let growth = &steps[6]["figures"];
     assert_eq!((&growth["joined"], &growth["puts"]["lost"]), (&"n6".into(), &0.into()));
+    assert_eq!(steps[8]["figures"]["dev_build"], cfg!(debug_assertions));
     for number in 1..=6 {
         for port in [base + 10 * number, base + 10 * number + 1] {
             assert!(TcpListener::bind(("127.0.0.1", port)).is_ok(), "port {port} is still taken");

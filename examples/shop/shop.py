@@ -216,4 +216,4 @@ if __name__ == "__main__":
     try:
         main()
     except stator.UnavailableError as error:
-        raise SystemExit(f"{error}\nStart a cluster first: cargo run --release -- demo") from None
+        raise SystemExit(f"{error}\nStart a cluster first: cargo run -- demo") from None

@@ -176,10 +176,16 @@ async fn benchmark(
             latency(0.999)
         ))?;
     }
+    let is_dev_build = cfg!(debug_assertions);
+    if is_dev_build {
+        narrator.print("  These figures are from a dev build, which is many times slower.")?;
+        narrator.print("  For real use and for benchmarks: cargo run --release -- demo")?;
+    }
     ensure(!tally.puts.is_empty() && !tally.gets.is_empty(), "no operation succeeded")?;
     let failures = tally.failures();
     ensure(failures == 0, &format!("{failures} operations failed: {:?}", tally.errors))?;
     Ok(json!({
+        "dev_build": is_dev_build,
         "operations": tally.operations(),
         "operations_per_second": rate,
         "put": latencies_json(&tally.puts),

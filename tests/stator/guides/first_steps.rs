@@ -13,7 +13,7 @@ use crate::harness::{
 const GET_STARTED: &str = "docs/get-started.md";
 
 /// Samples that trigger a build, and are therefore run by CI rather than by these tests.
-const RUN_BY_CI: [&str; 2] = ["cargo run --release -- demo", "cargo test --workspace"];
+const RUN_BY_CI: [&str; 2] = ["cargo run -- demo", "cargo test --workspace"];
 
 /// Extracts a page's `console` lines, except those in `RUN_BY_CI`.
 fn console_lines(file: &str) -> Vec<String> {
@@ -43,7 +43,7 @@ fn every_sample_is_tested() {
         let lines = console_lines(file);
         assert!(file == GET_STARTED || lines.is_empty(), "{file}: no test runs {lines:?}");
     }
-    let ci = read(".ci/run") + &read(".ci/full");
+    let ci = read(".ci/run");
     for sample in RUN_BY_CI {
         assert!(ci.lines().any(|line| line.trim_start().starts_with(sample)), "{sample}");
     }
@@ -68,13 +68,12 @@ fn writes_continue_after_node_is_killed() {
 }
 
 /// Defines the alias and runs `stator --version` through it. Uses a temporary directory in which
-/// `target/release/stator` links to the binary under test.
+/// `target/debug/stator` links to the binary under test.
 fn version_via_alias(alias: &str) -> String {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let release = dir.path().join("target/release");
-    std::fs::create_dir_all(&release).expect("writable");
-    std::os::unix::fs::symlink(stator(&[]).get_program(), release.join("stator"))
-        .expect("writable");
+    let debug = dir.path().join("target/debug");
+    std::fs::create_dir_all(&debug).expect("writable");
+    std::os::unix::fs::symlink(stator(&[]).get_program(), debug.join("stator")).expect("writable");
     let mut shell = Command::new("sh");
     shell.arg("-c").arg(format!("{alias}\ncd /\nstator --version")).current_dir(&dir);
     assert_success(&run(shell))

@@ -40,7 +40,7 @@ const ADMIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 /// What a cluster has beside objects and buckets.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = BackupSettings))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = BackupSettings))]
 pub(super) struct Document {
     /// The users and the limits of buckets, encoded in base64 for another cluster. Passwords are hashed.
     #[serde(skip_serializing_if = "Option::is_none")]

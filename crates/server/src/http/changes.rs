@@ -43,14 +43,14 @@ const X_ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering
 /// One event of a feed.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename_all = "lowercase")]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = ChangeEvent))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = ChangeEvent))]
 pub(super) enum Line {
     /// The key has these values.
     Put {
         /// The key as it is written after the bucket in a URL, and in a batch.
         key: String,
         #[serde(flatten)]
-        #[cfg_attr(test, schema(inline))]
+        #[cfg_attr(feature = "schema", schema(inline))]
         current: Current,
     },
     /// Some members of a set or a map. All of them follow a `put` that is `paged`.

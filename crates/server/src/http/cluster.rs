@@ -120,14 +120,14 @@ fn parse_digest(document: &Map<String, Value>) -> Result<Option<PlanDigest>, Pro
 
 /// The number of changes that were staged.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = ChangesStaged))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = ChangesStaged))]
 pub(super) struct Staged {
     staged: usize,
 }
 
 /// The result of a commit.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(untagged)]
 pub(super) enum Committed {
     /// A new ring was chosen.

@@ -16,7 +16,7 @@ const PARAMS: &[&str] = &["region", KEY];
 
 /// Where an object is stored.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Located))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Located))]
 pub(super) struct Document {
     /// The object's token in hex: the MD5 of its bucket, a slash and its key.
     token: String,
@@ -32,10 +32,10 @@ pub(super) struct Document {
 
 /// A node of a preference list.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 struct Place {
     #[serde(flatten)]
-    #[cfg_attr(test, schema(inline))]
+    #[cfg_attr(feature = "schema", schema(inline))]
     node: LocatedNode,
     /// Its region.
     region: String,

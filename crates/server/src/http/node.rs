@@ -190,10 +190,10 @@ pub(super) enum ListPartitions {
 
 /// The condition of a node.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Node))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Node))]
 pub(super) struct Document {
     #[serde(flatten)]
-    #[cfg_attr(test, schema(inline))]
+    #[cfg_attr(feature = "schema", schema(inline))]
     node: NodeDocument,
     /// How far its system clock is ahead of the cluster's time; negative if it is behind. Beyond a second, the node uses
     /// the cluster's time.
@@ -228,10 +228,10 @@ pub(super) struct Document {
 
 /// One partition's replica.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Replica))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Replica))]
 struct PartitionDetail {
     #[serde(flatten)]
-    #[cfg_attr(test, schema(inline))]
+    #[cfg_attr(feature = "schema", schema(inline))]
     replica: PartitionDocument,
     tombstones: u64,
     oldest_tombstone_unix_ms: Option<u64>,

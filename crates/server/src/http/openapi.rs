@@ -1,10 +1,10 @@
 //! `GET /openapi.json`: the description of the HTTP API, as an OpenAPI 3.1 document.
 //!
-//! The document is checked in, so that normal builds need neither the generator nor the schemas. A test
-//! regenerates it from the handlers' types and fails if the file differs.
+//! The document is checked in, so that normal builds need neither the generator nor the schemas. With the
+//! feature `schema`, a test regenerates it from the handlers' types and fails if the file differs.
 
-#[cfg(test)]
-pub(super) mod generator;
+#[cfg(all(test, feature = "schema"))]
+mod generator;
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -17,7 +17,7 @@ use crate::http::path::Target;
 use crate::http::problem::{HandlerResult, Problem};
 use crate::http::query::QueryParams;
 
-const DOCUMENT: &str = include_str!("openapi/openapi.json");
+pub(super) const DOCUMENT: &str = include_str!("openapi/openapi.json");
 
 /// `GET /openapi.json`.
 pub(super) async fn handle(_api: SharedApi, request: Request) -> HandlerResult {

@@ -43,7 +43,7 @@ impl Intent {
 
 /// A problem document (RFC 9457).
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Problem))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Problem))]
 pub(super) struct Document {
     /// The kind of problem. This is only a name; nothing is served there.
     pub(super) r#type: String,
@@ -63,7 +63,7 @@ pub(super) struct Document {
     /// Further members of some kinds, such as the `version` of the current plan, or the `index` of a
     /// malformed operation in a batch.
     #[serde(flatten)]
-    #[cfg_attr(test, schema(additional_properties))]
+    #[cfg_attr(feature = "schema", schema(additional_properties))]
     members: Map<String, Value>,
 }
 

@@ -297,11 +297,13 @@ async fn no_such_path(_api: SharedApi, request: Request) -> HandlerResult {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::openapi::generator::path_items;
+    use crate::http::openapi::DOCUMENT;
 
     #[test]
     fn every_route_is_in_openapi() {
-        let documented: Vec<&str> = path_items().into_iter().map(|(path, _)| path).collect();
+        let document: serde_json::Value = serde_json::from_str(DOCUMENT).expect("it is JSON");
+        let paths = document["paths"].as_object().expect("it has paths");
+        let documented: Vec<&str> = paths.keys().map(String::as_str).collect();
         for (patterns, ..) in routes() {
             let is_match = |path: &str| {
                 patterns.iter().any(|pattern| match pattern.split_once("{*") {

@@ -40,10 +40,10 @@ const CACHE_TTL: Duration = Duration::from_secs(5);
 
 /// How stale reads may be.
 #[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Staleness))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Staleness))]
 pub(super) struct Document<'a> {
     #[serde(flatten)]
-    #[cfg_attr(test, schema(inline))]
+    #[cfg_attr(feature = "schema", schema(inline))]
     estimates: &'a StalenessDocument,
     /// Always `node`: writes through this node, and reads through another.
     scope: &'static str,

@@ -19,7 +19,7 @@ const DEFAULT_LIMIT: usize = 20;
 
 /// The busiest keys of a node.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Top))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Top))]
 pub(super) struct Document {
     /// The name of the node that counted.
     node: String,
@@ -41,7 +41,7 @@ pub(super) struct Document {
 
 /// One of the busiest keys.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = BusyKey))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = BusyKey))]
 struct Busy {
     /// The bucket, percent-encoded as in a URL.
     bucket: String,

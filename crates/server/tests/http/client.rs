@@ -163,6 +163,7 @@ impl RawResponse {
     }
 
     /// The header names, in lower case.
+    #[cfg(feature = "schema")]
     pub(crate) fn header_names(&self) -> impl Iterator<Item = &str> {
         self.headers.iter().map(|(name, _)| name.as_str())
     }

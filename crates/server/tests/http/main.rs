@@ -19,11 +19,13 @@ mod locate;
 mod metrics;
 mod native;
 mod node;
+#[cfg(feature = "schema")]
 mod openapi;
 mod reading;
 mod replica;
 mod request_ids;
 mod resp;
+mod single_node;
 mod staleness;
 mod stored;
 mod top;

@@ -2,7 +2,6 @@
 //! real node's responses against their schemas.
 
 mod document;
-pub(crate) mod single_node;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -10,9 +9,9 @@ use serde_json::{Value, json};
 use stator_client::{HistoryDocument, LocateDocument, ReplicaDocument, StalenessDocument};
 
 use self::document::Description;
-use self::single_node::SingleNode;
 use crate::client::{Api, RawResponse};
 use crate::fake::Fake;
+use crate::single_node::SingleNode;
 
 #[tokio::test]
 async fn examples_match_their_schemas() {

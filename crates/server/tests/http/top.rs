@@ -9,7 +9,7 @@ use stator_node::{TopKey, TopKeys};
 
 use crate::client::Api;
 use crate::fake::Fake;
-use crate::openapi::single_node::SingleNode;
+use crate::single_node::SingleNode;
 
 #[tokio::test]
 async fn top_keys_are_url_encoded() {

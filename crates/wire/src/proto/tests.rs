@@ -6,7 +6,6 @@ mod errors;
 mod golden;
 mod invalid;
 mod regions;
-mod schema;
 mod strong;
 mod values;
 

@@ -28,7 +28,7 @@ const MAX_META_ENTRIES: usize = 16 * 1024;
 
 /// What an operation does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 enum Verb {
     Get,
@@ -38,7 +38,7 @@ enum Verb {
 
 /// An operation of a batch.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = BatchOperation))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = BatchOperation))]
 #[serde(deny_unknown_fields)]
 pub(in crate::http) struct Written<'a> {
     op: Verb,
@@ -52,10 +52,10 @@ pub(in crate::http) struct Written<'a> {
     text: Option<String>,
     /// The value of a put, as JSON. It is stored exactly as it is written here.
     #[serde(borrow, default, deserialize_with = "raw")]
-    #[cfg_attr(test, schema(value_type = Option<serde_json::Value>))]
+    #[cfg_attr(feature = "schema", schema(value_type = Option<serde_json::Value>))]
     json: Option<&'a RawValue>,
     /// The value of a put, as any bytes in padded standard base64.
-    #[cfg_attr(test, schema(value_type = Option<String>, content_encoding = "base64"))]
+    #[cfg_attr(feature = "schema", schema(value_type = Option<String>, content_encoding = "base64"))]
     value: Option<Base64Bytes>,
     /// The `Content-Type` of a put. If it is missing, text and JSON have their own types.
     content_type: Option<String>,
@@ -89,10 +89,10 @@ fn raw<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<&'de RawValu
 
 /// A quorum level or a time: a number or a string.
 #[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Amount))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Amount))]
 #[serde(untagged)]
 enum Amount {
-    #[cfg_attr(test, schema(value_type = u64))]
+    #[cfg_attr(feature = "schema", schema(value_type = u64))]
     Number(serde_json::Number),
     Word(String),
 }

@@ -27,7 +27,7 @@ pub(super) enum Outcome {
 /// The outcome of one operation, with the same information as the status, headers and body of a
 /// single request.
 #[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = BatchOutcome))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = BatchOutcome))]
 pub(in crate::http) struct Line {
     /// The index of the operation in the request, from 0.
     index: usize,

@@ -14,7 +14,7 @@ use crate::http::query::{ADMIN_TIMEOUT, QueryParams};
 
 /// All buckets of the cluster.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Buckets))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Buckets))]
 pub(in crate::http) struct Document {
     /// The properties of each bucket, sorted by name.
     buckets: Vec<properties::Document>,

@@ -43,7 +43,7 @@ const READ_ONLY_FIELDS: &[&str] = &["bucket", "made", "drops"];
 
 /// A bucket's properties: the defaults for requests that don't set them.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Bucket))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Bucket))]
 pub(in crate::http) struct Document {
     /// The bucket's name, with unprintable characters percent-encoded.
     bucket: String,
@@ -85,7 +85,7 @@ pub(in crate::http) struct Document {
 
 /// A number of replicas, or `one`, `quorum` or `all`.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Level))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Level))]
 #[serde(untagged)]
 pub(in crate::http) enum LevelDocument {
     Count(u8),

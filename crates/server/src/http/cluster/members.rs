@@ -18,7 +18,7 @@ use crate::regions::local_members;
 
 /// The members of the cluster.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Members))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Members))]
 pub(in crate::http) struct Document {
     /// The members by name, and nodes that want to join. Only those in this node's region, unless `region=all`.
     members: Vec<Place>,
@@ -31,7 +31,7 @@ pub(in crate::http) struct Document {
 
 /// Where a node is.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = MemberPlace))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = MemberPlace))]
 struct Place {
     /// Its label.
     name: String,

@@ -9,7 +9,7 @@ use stator_core::ring::{Change, Move, Plan, StagedChange};
 
 /// What a commit of the staged changes would do.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Plan))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Plan))]
 pub(in crate::http) struct Document {
     /// The version that a commit of this plan must name.
     version: u64,
@@ -33,7 +33,7 @@ pub(in crate::http) struct Document {
 
 /// A staged change.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = StagedChange))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = StagedChange))]
 pub(super) struct Staged {
     /// `join`, `leave`, `remove-dead`, `replace`, `weight`, `zone`, `replicas`, `rebalance` or `rename-region`.
     kind: &'static str,
@@ -64,7 +64,7 @@ pub(super) struct Staged {
 
 /// A replica that would move.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Move))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Move))]
 struct Moved {
     partition: u32,
     /// The node that gives it up; null if a replica is added.
@@ -74,7 +74,7 @@ struct Moved {
 
 /// The share of the ring that a node owns before and after.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 struct Share {
     name: String,
     id: String,

@@ -41,7 +41,7 @@ impl LocalStatus {
 
 /// The cluster as the queried node sees it.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Cluster))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Cluster))]
 pub(in crate::http) struct Document {
     /// The newest ring; 0 if the node knows none.
     ring_version: u64,
@@ -65,10 +65,10 @@ pub(in crate::http) struct Document {
 
 /// A node as this one sees it.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 struct Member {
     #[serde(flatten)]
-    #[cfg_attr(test, schema(inline))]
+    #[cfg_attr(feature = "schema", schema(inline))]
     member: MemberDocument,
     /// The address of its Redis API; empty if it has none.
     resp: String,

@@ -14,7 +14,7 @@ use crate::http::query::DbOptions;
 
 /// The values of an object.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = CurrentValues))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = CurrentValues))]
 pub(in crate::http) struct Current {
     /// Several if they are siblings.
     values: Vec<Version>,
@@ -25,7 +25,7 @@ pub(in crate::http) struct Current {
     etag: Option<String>,
     /// The type of a set or a map whose `value` is null, because its members are read in pages.
     #[serde(skip_serializing_if = "Option::is_none", serialize_with = "kind_name")]
-    #[cfg_attr(test, schema(value_type = Option<String>))]
+    #[cfg_attr(feature = "schema", schema(value_type = Option<String>))]
     pub(in crate::http) paged: Option<Kind>,
 }
 

@@ -17,7 +17,7 @@ use crate::http::timestamp;
 
 /// One version of an object.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub(in crate::http) struct Version {
     /// The value in padded standard base64; null for a tombstone, and for a collection that is `paged`.
     value: Option<String>,
@@ -62,7 +62,7 @@ impl Version {
 
 /// All versions of an object, and the context that covers them.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub(in crate::http) struct Siblings {
     pub(super) context: Option<String>,
     pub(super) siblings: Vec<Version>,
@@ -70,7 +70,7 @@ pub(in crate::http) struct Siblings {
 
 /// The number of versions of an object, as in the header `Stator-Versions`.
 #[derive(Clone, Copy, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Versions))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Versions))]
 pub(in crate::http) struct Count {
     /// Different values.
     values: u32,
@@ -88,7 +88,7 @@ impl Count {
 
 /// The replicas that answered, as in the header `Stator-Replicas`.
 #[derive(Clone, Copy, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub(in crate::http) struct Replicas {
     /// Reads: the number of replicas that answered.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -31,7 +31,7 @@ const MAX_PAGE_AGE: Duration = Duration::from_secs(1);
 
 /// How far a deletion by prefix has come.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = DeletionProgress))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = DeletionProgress))]
 pub(in crate::http) struct Progress {
     /// The number of keys that were deleted so far.
     pub(in crate::http) deleted: u64,

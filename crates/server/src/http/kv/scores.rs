@@ -21,7 +21,7 @@ pub(super) const PARAMS: [&str; 6] = ["order", "min", "max", "offset", "rank", "
 
 /// A member of a sorted set.
 #[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub(in crate::http) struct ScoredMember {
     /// Its name; `base64:…` if that is not UTF-8.
     member: String,

@@ -31,9 +31,9 @@ use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, Secur
 use utoipa::openapi::{ComponentsBuilder, InfoBuilder, OpenApi, OpenApiBuilder, PathItem, RefOr};
 
 /// The paths of a route, with their descriptions.
-pub(in crate::http) type PathItems = Vec<(&'static str, PathItem)>;
+type PathItems = Vec<(&'static str, PathItem)>;
 
-pub(in crate::http) fn path_items() -> PathItems {
+fn path_items() -> PathItems {
     [
         objects::objects(),
         batch::batch(),

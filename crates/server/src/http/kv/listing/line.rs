@@ -105,7 +105,7 @@ impl KeyFormat {
 
 /// One key of a bucket.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = ListedKey))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = ListedKey))]
 pub(in crate::http) struct Line {
     /// The key as it is written after the bucket in a URL, and in a batch.
     key: String,
@@ -119,7 +119,7 @@ pub(in crate::http) struct Line {
     cursor: String,
     /// Only with `values=true`.
     #[serde(flatten)]
-    #[cfg_attr(test, schema(value_type = Current, inline))]
+    #[cfg_attr(feature = "schema", schema(value_type = Current, inline))]
     pub(super) current: Option<Current>,
 }
 
