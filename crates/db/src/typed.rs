@@ -114,6 +114,9 @@ impl<'a> TypedObject<'a> {
         let (head, rows) = read_rows(db, key, container, names).await?;
         let object = Self::new(db, key, head);
         let members = object.collect_members(container, names, &rows);
+        if members.is_none() || rows.iter().any(|row| row.state.is_unwritten()) {
+            object.reply.require_primary()?;
+        }
         if let Some(Document::Map(fields)) = &members {
             db.budget.reserve(fields.values().map(rendered_bytes).sum()).await?;
         }

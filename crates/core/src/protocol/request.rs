@@ -389,6 +389,16 @@ impl GetResponse {
         }
     }
 
+    /// Fails if only fallbacks have responded. They have only the writes that they took as hints, so they can't tell what
+    /// else exists.
+    pub const fn require_primary(&self) -> Result<(), RequestError> {
+        if self.replicas.primaries == 0 && self.replicas.fallbacks > 0 {
+            let needed = self.replicas.fallbacks;
+            return Err(RequestError::NotEnoughReplicas { needed, reachable: 0 });
+        }
+        Ok(())
+    }
+
     /// The member rows that were read, if any.
     pub fn member_rows(&self) -> Option<impl Iterator<Item = (&ObjectKey, &ObjectState)> + Clone> {
         Some(self.members.as_ref()?.iter().map(|row| (&row.key, &row.outline)))

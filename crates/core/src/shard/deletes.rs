@@ -17,6 +17,7 @@ use crate::coordinator::{
     DeleteRequest, ExactDelete, GetOrigin, PutOrigin, ReadFailure, Reader, RequestInfo,
 };
 use crate::feature::DataFormat;
+use crate::object::ConflictRule;
 use crate::object::context::{Context, SealedContext};
 use crate::protocol::effect::DiskLevel;
 use crate::protocol::request::{
@@ -52,13 +53,20 @@ impl Shard {
         let head = Head::from_state(&read.state);
         // A plain tombstone from a stale replica would erase the totals that earlier deletes recorded.
         let is_typed = head.value.is_some() || deleted_runs(&read.state).next().is_some();
+        let is_collection = head.container(env.now.wall).is_some();
+        // Any other delete would succeed, and leave the data that only the primaries have.
+        let goes_by_clock =
+            is_collection || !is_typed && read.state.rule() == ConflictRule::LastWriteWins;
+        if !goes_by_clock && let Err(error) = read.require_primary() {
+            return PutOrigin::Client(client).reply(Err(error), &mut self.shared.context(env));
+        }
         let (value, context) = if is_typed {
             (NewValue::Typed(Box::new(Change::delete(read.seen()))), None)
         } else {
             (NewValue::Tombstone, read.context)
         };
         let fallback = PutRequest { key, context, value, quorum, precedence: Precedence::Newest };
-        if is_bulk || head.container(env.now.wall).is_none() {
+        if is_bulk || !is_collection {
             return self.write_delete(&info, client, fallback, env);
         }
         let delete = ExactDelete { info, client, context: None, fallback, reads_all: false };

@@ -505,6 +505,9 @@ async fn read_or_assume_unwritten<'a>(
         }
         result => result?,
     };
+    if !allows_blind {
+        head.require_primary()?;
+    }
     Ok((TypedObject::new(db, key, head), rows))
 }
 

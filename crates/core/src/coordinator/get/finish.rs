@@ -172,7 +172,10 @@ impl Get {
 
     pub(super) fn timeout_error(&self) -> RequestError {
         let needed = self.tally.thresholds().total;
-        RequestError::ReadTimeout { needed, received: self.replica_counts().total() }
+        let counts = self.replica_counts();
+        // With enough responses, the get has waited for a primary.
+        let received = if counts.total() < needed { counts.total() } else { counts.primaries };
+        RequestError::ReadTimeout { needed, received }
     }
 
     pub(super) fn finish(
