@@ -9,6 +9,7 @@
 //! ```text
 //! document   values and updates as clients see them, and what an update means without concurrency
 //! row        computes a row's value from its entries
+//! expiry     which of a head's expiries applies
 //! head_rank  when a set or map wins over a concurrent put or another type
 //! runs       the ids of a counter's runs, and which of them a delete remembers
 //! score      the order of a sorted set
@@ -23,6 +24,7 @@ mod command;
 mod compact;
 mod counter_base;
 mod document;
+mod expiry;
 mod head_rank;
 mod removal;
 mod row;
@@ -37,6 +39,7 @@ pub use command::{Basis, Command, CommandMinter, Receipt, RowReceipt};
 pub use compact::{compact_row, is_past_retention, retention_end, without_deleted};
 pub(crate) use counter_base::{CounterExpiry, counter_base};
 pub use document::{Document, Kind, Tally, TypeError, Update, parse_score};
+pub(crate) use expiry::mark_initial_expiry;
 pub use head_rank::{has_rival_heads, member_rank, rank_to_confirm, was_confirmed, was_emptied};
 pub use removal::{Removal, RemovalPlan, last_exact_delete, member_fingerprints};
 pub use row::{Head, member_value};

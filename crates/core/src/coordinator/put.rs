@@ -471,6 +471,7 @@ fn mint(
         rule: properties.fixed.conflicts,
         max_siblings: properties.mutable.max_siblings,
         max_sibling_bytes: max_sibling_bytes(properties.mutable.max_siblings, cx.view),
+        format: cx.view.common_format,
     };
     let (wall, waiter) = (cx.now.wall, Waiter::Coordinator(info.id));
     let minted = match plan.minter.hint_owner {

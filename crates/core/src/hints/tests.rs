@@ -3,6 +3,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::driver::Disk;
+use crate::feature::DataFormat;
 use crate::identity::ActorId;
 use crate::object::context::Context;
 use crate::object::{ConflictRule, Content, Metadata, Value};
@@ -95,6 +96,7 @@ impl Fallback {
             max_siblings: 3,
             is_read_stale: false,
             max_sibling_bytes: MAX_SIBLING_BYTES,
+            format: DataFormat::CURRENT,
             undisputed_time: None,
         };
         let Self { hints, commits, disk, out, stamps, .. } = self;

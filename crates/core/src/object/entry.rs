@@ -31,7 +31,8 @@ pub struct Entry {
     /// its rank, or the type to which an expiry applies. In a counter, its origin (safety rule 24).
     pub since: Stamp,
     /// Orders registers with equal stamps. It is the same in all rows of a command, unlike the actor of their dots, so
-    /// one command wins them all. In a head, it records that the writer saw an expiry. Needs the third data format, unless it is 0.
+    /// one command wins them all. In a head, it records that the writer saw an expiry, or that an expiry is an initial one.
+    /// Needs the third data format, unless it is 0.
     pub tie: u32,
     pub slot: Slot,
     pub cell: Cell,

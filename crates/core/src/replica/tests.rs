@@ -5,6 +5,7 @@ use proptest::prelude::*;
 
 use super::*;
 pub(super) use crate::driver::Disk;
+use crate::feature::DataFormat;
 use crate::object::context::Context;
 use crate::object::{BucketName, ConflictRule, Content, Generation, Metadata, StrongState, Value};
 use crate::protocol::effect::Effect;
@@ -45,6 +46,7 @@ pub(super) fn write<'a>(
         max_siblings,
         is_read_stale: false,
         max_sibling_bytes: MAX_SIBLING_BYTES,
+        format: DataFormat::CURRENT,
         undisputed_time: None,
     }
 }

@@ -4,6 +4,7 @@
 use super::lost::member_range;
 use super::{NewState, Replica, Unreadable, Waiter, WriteCause};
 use crate::encoded::{EncodedState, Manifest};
+use crate::feature::DataFormat;
 use crate::object::context::Context;
 use crate::object::{
     Amount, ConflictRule, Content, ObjectKey, ObjectState, Sibling, VersionCounts,
@@ -17,6 +18,7 @@ use crate::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
 use crate::token::Partition;
 use crate::types::{
     Change, CounterExpiry, Document, Head, Minter, TypeError, check_overwrite, counter_created_at,
+    mark_initial_expiry,
 };
 use crate::version::Dot;
 
@@ -43,6 +45,8 @@ pub struct Write<'a> {
     /// The bucket's limit on the number of siblings.
     pub max_siblings: u32,
     pub max_sibling_bytes: usize,
+    /// The newest data format that all members read.
+    pub format: DataFormat,
 }
 
 #[derive(Clone, Debug)]
@@ -161,7 +165,7 @@ impl Write<'_> {
                 {
                     return Err(MintError::ClocksDisagree);
                 }
-                return apply_typed(*change, self.rule, state, mint, wall, stamps);
+                return apply_typed(&change, self.rule, self.format, state, mint, wall, stamps);
             }
         };
         if self.rule == ConflictRule::Siblings && self.context == Context::default() {
@@ -234,8 +238,9 @@ pub(crate) fn merge_seen(
 }
 
 fn apply_typed(
-    change: Change,
+    change: &Change,
     rule: ConflictRule,
+    format: DataFormat,
     mut state: ObjectState,
     mint: &mut dyn FnMut() -> Dot,
     wall: WallTime,
@@ -243,8 +248,12 @@ fn apply_typed(
 ) -> Result<(ObjectState, Dot, Context), MintError> {
     let dot = mint();
     let stamp = stamps.mint_typed(wall, state.newest_stamp());
+    let was_unwritten = state.is_unwritten();
     state.begin_typed_write(rule, dot);
     change.apply(&mut state, Minter { next_dot: mint, stamp, wall }).map_err(MintError::Type)?;
+    if format >= DataFormat::THIRD {
+        mark_initial_expiry(&mut state, change, dot, stamp, was_unwritten);
+    }
     // The writer hasn't read the whole object, so it gets an empty context.
     Ok((state, dot, Context::default()))
 }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::editor::Editor;
+use super::expiry::is_permanent;
 use super::{
     CounterExpiry, DEDUP_RETENTION, Document, Head, MAX_ENTRIES, Score, TypeError, Update, runs,
 };
@@ -464,12 +465,6 @@ pub fn without_expired(
 fn count_slots(state: &ObjectState) -> usize {
     let values = state.entries().iter().filter(|entry| entry.cell.is_value());
     values.filter_map(|entry| entry.slot.as_ref()).collect::<BTreeSet<_>>().len()
-}
-
-/// Whether the row has a typed value without an expiry. Any expiry entry is then that of an earlier value.
-fn is_permanent(state: &ObjectState) -> bool {
-    let head = Head::from_state(state);
-    head.value.is_some() && head.expires_at.is_none()
 }
 
 /// The number of client-created entries in a row, or of its members if that is higher, and the size of their values. Client ids that are too old

@@ -4,7 +4,7 @@
 
 mod codec;
 
-use super::row::SAW_EXPIRY;
+use super::expiry::{SAW_EXPIRY, mark_initial_expiry, remove_overruled};
 use super::{Change, Edit, Head, Minter, Seen, TypeError, member_rank, rank_to_confirm};
 use crate::object::{Cell, ConflictRule, Container, Entry, Generation, ObjectKey, ObjectState};
 use crate::time::{Stamp, WallTime};
@@ -75,8 +75,10 @@ impl CommandMinter<'_> {
         }
         let next_dot = &mut || (self.next_dot)(index);
         let dot = next_dot();
+        let was_unwritten = row.is_unwritten();
         row.begin_typed_write(self.rule, dot);
         change.apply(row, Minter { next_dot, stamp: self.stamp, wall: self.wall })?;
+        mark_initial_expiry(row, change, dot, self.stamp, was_unwritten);
         Ok(Some(dot))
     }
 }
@@ -130,6 +132,9 @@ impl Command {
         if let Some(change) = &self.head {
             if self.basis == Basis::Unchecked && needs_check(change, &rows[0], minter.wall) {
                 return Err(TypeError::Unsure);
+            }
+            if !change.edits.is_empty() {
+                remove_overruled(&mut rows[0]);
             }
             dots.push(minter.apply(0, change, &mut rows[0])?);
             if change.inserted_container().is_some() {

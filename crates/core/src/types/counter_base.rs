@@ -4,7 +4,8 @@
 //! increment's own stamp. Older releases record none.
 
 use super::Document;
-use super::row::{Head, newest_expiry};
+use super::expiry::newest_of_counter;
+use super::row::Head;
 use crate::object::{Amount, Cell, ConflictRule, Content, Entry, ObjectState, Sibling};
 use crate::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
 use crate::version::Dot;
@@ -19,6 +20,10 @@ pub(crate) struct CounterBase<'a> {
 }
 
 impl CounterBase<'_> {
+    pub(super) const fn stamp(&self) -> Stamp {
+        self.sibling.stamp
+    }
+
     pub(super) fn includes(&self, sibling: &Sibling) -> bool {
         sibling.dot == self.sibling.dot
             || sibling.stamp <= self.origin && sibling.has_value_of(self.sibling)
@@ -40,14 +45,14 @@ impl CounterExpiry {
         let at = head.expires_at.filter(|_| matches!(head.value, Some(Document::Counter(_))))?;
         // The tombstone of a base is stamped just above it, and removes the entries up to there.
         let above_base = || state.overwritten_up_to().unwrap_or_default().next().next();
-        let stamp = newest_expiry(state, None).map_or_else(above_base, |(stamp, _)| stamp);
+        let stamp = newest_of_counter(state).map_or_else(above_base, |(stamp, _)| stamp);
         Some(Self { at, stamp })
     }
 
     /// Adds the expiry after a delete, if that has removed it with the counter's base, or by a context.
     pub(crate) fn restore(self, state: &mut ObjectState, next_dot: &mut dyn FnMut() -> Dot) {
         let Self { at, stamp } = self;
-        if newest_expiry(state, None).is_none() && Some(stamp) > state.overwritten_up_to() {
+        if newest_of_counter(state).is_none() && Some(stamp) > state.overwritten_up_to() {
             let cell = Cell::Expiry(Some(at));
             let since = Stamp::default();
             state.add_entry(Entry { dot: next_dot(), stamp, since, tie: 0, slot: None, cell });
@@ -96,7 +101,7 @@ fn has_expired_before(sibling: &Sibling, origin: Stamp) -> bool {
 
 /// Whether the sibling was written after the counter had expired. With last-write-wins, it then replaces the counter anyway.
 fn is_after_expiry(state: &ObjectState, sibling: &Sibling) -> bool {
-    let Some((stamp, Some(expires_at))) = newest_expiry(state, None) else { return false };
+    let Some((stamp, Some(expires_at))) = newest_of_counter(state) else { return false };
     state.rule() == ConflictRule::Siblings
         && sibling.stamp > stamp
         && sibling.stamp.wall() >= expires_at

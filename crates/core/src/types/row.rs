@@ -7,7 +7,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::counter_base::counter_base;
-use super::{Document, head_rank};
+use super::{Document, expiry, head_rank};
 use crate::object::context::Context;
 use crate::object::{
     Amount, Cell, ConflictRule, Container, Content, CounterStep, Entry, ObjectState, Sibling,
@@ -17,8 +17,6 @@ use crate::time::{Stamp, WallTime};
 
 /// Few rows have more entries, so computing a value rarely allocates.
 const INLINE_ENTRIES: usize = 8;
-/// The tie number of a head whose writer has seen the collection's expiry.
-pub(super) const SAW_EXPIRY: u32 = 1;
 
 type Entries<'a> = SmallVec<[&'a Entry; INLINE_ENTRIES]>;
 
@@ -146,26 +144,6 @@ impl<'a> Row<'a> {
         (!has_value).then_some(container)
     }
 
-    /// Whether a delete has left the expiry with this stamp, and the value began after that delete. Its writer would have
-    /// removed the expiry, but couldn't see it: for example, only fallbacks were on its side of a split.
-    fn began_anew_after(&self, expiry: Stamp) -> bool {
-        let began_after_delete = |entry: &Entry| {
-            let is_head = matches!(entry.cell, Cell::Head(_));
-            let deletes = self.entries.iter().filter(|mark| match mark.cell {
-                Cell::Deleted(_) => is_head,
-                Cell::Cleared { .. } => !is_head && mark.slot.is_none(),
-                _ => false,
-            });
-            let began_at =
-                if matches!(entry.cell, Cell::Count(_)) { entry.since } else { entry.stamp };
-            let deleted_at = deletes.map(|mark| mark.stamp).max();
-            deleted_at.is_some_and(|deleted_at| expiry < deleted_at && deleted_at <= began_at)
-                && !(is_head && entry.tie == SAW_EXPIRY)
-        };
-        let mut live = self.live_entries().peekable();
-        live.peek().is_some() && live.all(began_after_delete)
-    }
-
     /// Omits unconfirmed heads, unless there is nothing else.
     fn without_unconfirmed(&self, mut entries: Entries<'a>) -> Entries<'a> {
         let floor = self.head_floor();
@@ -236,21 +214,6 @@ pub fn member_value(state: &ObjectState, floor: Stamp) -> Option<Document> {
     Row::new(state, Some(floor)).value(None)
 }
 
-/// The stamp and time of the newest expiry entry that applies to a value of this container type.
-pub(super) fn newest_expiry(
-    state: &ObjectState,
-    container: Option<Container>,
-) -> Option<(Stamp, Option<WallTime>)> {
-    let scopes = [Some(Stamp::default()), container.map(head_rank::expiry_scope)];
-    let expiries = state.entries().iter().filter_map(|entry| match entry.cell {
-        Cell::Expiry(at) if scopes.contains(&Some(entry.since)) => {
-            Some((entry.stamp, entry.dot, at))
-        }
-        _ => None,
-    });
-    expiries.max().map(|(stamp, _, at)| (stamp, at))
-}
-
 /// The interpreted contents of the row under an object's own key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Head {
@@ -274,13 +237,9 @@ impl Head {
         let (row, base) = (Row::new(state, None), counter_base(state));
         let value = row.value(base.map(|base| base.amount));
         let container = value.as_ref().and_then(|value| value.kind().container());
-        let expiry =
-            newest_expiry(state, container).filter(|(stamp, _)| !row.began_anew_after(*stamp));
-        let expires_at = match (&value, expiry) {
-            (Some(_), Some((_, at))) => at,
-            (Some(Document::Counter(_)), None) => base.and_then(|base| base.expires_at),
-            _ => None,
-        };
+        let base = base.filter(|_| matches!(value, Some(Document::Counter(_))));
+        let expires_at =
+            value.as_ref().and_then(|_| expiry::of_value(state, &row, container, base));
         let is_deleted = container.is_some() && row.deleted_type().is_some();
         Self { value, expires_at, floor: row.head_floor(), is_deleted }
     }

@@ -18,6 +18,7 @@ mod guarantees;
 mod interruptions;
 mod large_store;
 mod last_copy;
+mod no_primary;
 mod old_input;
 mod ranks;
 mod read_errors;

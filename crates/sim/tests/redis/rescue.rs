@@ -12,7 +12,10 @@ use stator_core::protocol::request::{NewValue, Precedence};
 use stator_core::time::Stamp;
 use stator_core::types::{Change, Document, Edit, Head, Update, member_value};
 use stator_db::RescueOutcome::{Conflict, DeleteIgnored, Doubtful, Known, Merged, Superseded};
-use stator_db::{Db, DoubtfulPolicy, Expiry, RescueConflict, RescueOutcome, RescuedRow, RowSource};
+use stator_db::{
+    Db, DoubtfulPolicy, Expiry, Mutation, Preconditions, RescueConflict, RescueOutcome, RescuedRow,
+    RowSource,
+};
 use stator_redis::Reply;
 
 use super::{MAX_VALUE_BYTES, SingleNode};
@@ -309,8 +312,11 @@ fn expired_counter_does_not_expire_clusters() {
     let add = |node, expiry| run_now(db(node).update(&key, &Update::add(1.into()), expiry));
     add(&pair.cluster, Expiry::Never);
     pair.removed.state().millis += 100;
-    add(&pair.removed, Expiry::After(Duration::from_secs(1)));
-    run_now(db(&pair.removed).set(key.clone(), "text".into(), Expiry::Never));
+    add(&pair.removed, Expiry::Never);
+    let removed = db(&pair.removed);
+    let renewal = Mutation::Renew(Some(removed.now().after(Duration::from_secs(1))));
+    run_now(removed.write(key.clone(), renewal, Preconditions::default()));
+    run_now(removed.set(key.clone(), "text".into(), Expiry::Never));
     pair.cluster.state().millis += 5_000;
     assert_eq!(pair.rescue(&key, DoubtfulPolicy::Skip), Conflict(RescueConflict::ExpiredValue));
 }

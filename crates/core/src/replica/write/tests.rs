@@ -2,6 +2,7 @@ use bytes::Bytes;
 
 use super::super::tests::object;
 use super::*;
+use crate::feature::DataFormat;
 use crate::identity::ActorId;
 use crate::object::{Content, Metadata, Value};
 
@@ -28,6 +29,7 @@ impl LwwReplica {
             max_siblings: 100,
             is_read_stale: false,
             max_sibling_bytes: MAX_SIBLING_BYTES,
+            format: DataFormat::CURRENT,
             undisputed_time: None,
         };
         self.counter += 1;

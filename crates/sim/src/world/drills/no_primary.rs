@@ -1,0 +1,233 @@
+//! The side of a split that has none of a key's primaries. It sees only its own writes to that key (rule 24).
+
+use stator_core::object::{Metadata, ObjectKey, Value};
+use stator_core::types::{Kind, Tally, Update};
+use stator_db::{Error, Expiry, Mutation};
+
+use super::{Drill, add, key, run_drill};
+
+const BUCKETS: [&str; 2] = ["default", "redis.0"];
+
+#[derive(Clone, Copy, Debug)]
+enum Addition {
+    Insertion,
+    Increment,
+    /// An increment with an id, which is not written as a command.
+    Tally,
+}
+
+impl Addition {
+    /// Each `number` gives another member or id.
+    fn update(self, drill: &Drill, number: u64) -> Update {
+        match self {
+            Self::Insertion => Update::Members([(number.to_string().into(), true)].into()),
+            Self::Increment => add(1),
+            Self::Tally => {
+                let since = drill.in_seconds(0);
+                Update::Tally(Tally { writer: number, sequence: 1, total: 1.into(), since })
+            }
+        }
+    }
+
+    /// The value after the updates with the numbers from 1 to `count`.
+    fn expected(self, count: u64) -> String {
+        let members: Vec<String> = (1..=count).map(|number| number.to_string()).collect();
+        match self {
+            Self::Insertion => serde_json::json!(members).to_string(),
+            Self::Increment | Self::Tally => count.to_string(),
+        }
+    }
+}
+
+/// A key in each bucket, for each kind of addition and each of `cases`.
+fn keys_for<C: Copy>(cases: &[C]) -> Vec<(ObjectKey, Addition, C)> {
+    let mut keys = Vec::new();
+    for bucket in BUCKETS {
+        for addition in [Addition::Insertion, Addition::Increment, Addition::Tally] {
+            for (index, &case) in cases.iter().enumerate() {
+                keys.push((key(bucket, format!("{addition:?} {index}")), addition, case));
+            }
+        }
+    }
+    keys
+}
+
+/// Runs a script on five nodes that have one partition. It gets a primary, and the two nodes that aren't primaries.
+fn run_on_five(script: impl Fn(&mut Drill, usize, [usize; 2])) {
+    run_drill(5, 1, |drill| {
+        let nodes = drill.nodes_for(&key("default", "any"));
+        script(drill, nodes[0], [nodes[3], nodes[4]]);
+    });
+}
+
+/// Splits the cluster for 40 s, and waits until the nodes have noticed.
+fn cut_off(drill: &mut Drill, side: [usize; 2]) {
+    drill.split(&side, 40);
+    drill.wait(25);
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Lifetime {
+    Permanent,
+    Long,
+    RenewedForLong,
+    RenewedForEver,
+}
+
+fn create(drill: &mut Drill, node: usize, key: &ObjectKey, update: Update, lifetime: Lifetime) {
+    let long = drill.in_seconds(3_600);
+    let short = Expiry::At(drill.in_seconds(80));
+    let (expiry, renewal) = match lifetime {
+        Lifetime::Permanent => (Expiry::Never, None),
+        Lifetime::Long => (Expiry::At(long), None),
+        Lifetime::RenewedForLong => (short, Some(Mutation::Renew(Some(long)))),
+        Lifetime::RenewedForEver => (short, Some(Mutation::Renew(None))),
+    };
+    drill.update(node, key, update, expiry);
+    if let Some(renewal) = renewal {
+        assert_eq!(drill.write(node, key, renewal), Ok(()));
+    }
+}
+
+const LIFETIMES: [Lifetime; 4] =
+    [Lifetime::Permanent, Lifetime::Long, Lifetime::RenewedForLong, Lifetime::RenewedForEver];
+
+#[test]
+fn addition_does_not_shorten_the_life_of_an_unseen_value() {
+    run_on_five(|drill, primary, side| {
+        let keys = keys_for(&LIFETIMES);
+        for (name, addition, lifetime) in &keys {
+            create(drill, primary, name, addition.update(drill, 1), *lifetime);
+        }
+        cut_off(drill, side);
+        let short = Expiry::At(drill.in_seconds(70));
+        for (name, addition, _) in &keys {
+            for (number, node) in [(2, side[0]), (3, side[1]), (4, primary)] {
+                drill.update(node, name, addition.update(drill, number), short);
+            }
+        }
+        drill.wait(50);
+        // This replaces the heads of both sides.
+        for (name, addition, _) in &keys {
+            drill.update(primary, name, addition.update(drill, 5), short);
+        }
+        drill.wait(40);
+        for (name, addition, lifetime) in &keys {
+            assert_eq!(drill.get(primary, name), Ok(addition.expected(5)), "{name}, {lifetime:?}");
+        }
+    });
+}
+
+#[test]
+fn increment_does_not_end_an_unseen_number() {
+    run_on_five(|drill, primary, side| {
+        let keys = BUCKETS.map(|bucket| key(bucket, "number"));
+        for name in &keys {
+            drill.set(primary, name, "10", Expiry::Never);
+        }
+        cut_off(drill, side);
+        for name in &keys {
+            drill.update(side[0], name, add(1), Expiry::At(drill.in_seconds(70)));
+        }
+        drill.wait(90);
+        for name in &keys {
+            assert_eq!(drill.get(primary, name).as_deref(), Ok("11"), "{name}");
+        }
+    });
+}
+
+#[test]
+fn new_value_keeps_its_expiry_unless_another_is_alive() {
+    run_on_five(|drill, primary, side| {
+        let deleted_lifetimes = [None, Some(Lifetime::Permanent), Some(Lifetime::RenewedForLong)];
+        let keys = keys_for(&deleted_lifetimes);
+        for (name, addition, lifetime) in &keys {
+            let Some(lifetime) = lifetime else { continue };
+            create(drill, primary, name, addition.update(drill, 9), *lifetime);
+            assert_eq!(drill.write(primary, name, Mutation::Delete), Ok(()));
+        }
+        cut_off(drill, side);
+        let short = Expiry::At(drill.in_seconds(70));
+        for (name, addition, _) in &keys {
+            drill.update(side[0], name, addition.update(drill, 1), short);
+        }
+        drill.wait(50);
+        for (name, addition, _) in &keys {
+            assert_eq!(drill.get(primary, name), Ok(addition.expected(1)), "{name}");
+        }
+        drill.wait(40);
+        for (name, _, lifetime) in &keys {
+            assert_eq!(drill.get(primary, name).as_deref(), Ok(""), "{name}, {lifetime:?}");
+        }
+    });
+}
+
+#[track_caller]
+fn assert_unavailable<T: std::fmt::Debug>(result: &Result<T, Error>) {
+    assert!(result.as_ref().is_err_and(Error::is_unavailable), "{result:?}");
+}
+
+#[test]
+fn unseen_member_is_neither_missing_nor_removed() {
+    let member =
+        |name: &'static str, is_inserted| Update::Members([(name.into(), is_inserted)].into());
+    run_on_five(|drill, primary, side| {
+        let keys = BUCKETS.map(|bucket| key(bucket, "admins"));
+        for name in &keys {
+            drill.update(primary, name, member("old", true), Expiry::Never);
+        }
+        cut_off(drill, side);
+        for name in &keys {
+            drill.update(side[0], name, member("new", true), Expiry::Never);
+            let [old, new] = ["old", "new"].map(|wanted| {
+                let name = name.clone();
+                drill.call(side[0], async move |db| {
+                    db.members(&name, Kind::Set, &[wanted.into()]).await
+                })
+            });
+            assert_unavailable(&old);
+            assert!(matches!(new, Ok(Some(_))), "{new:?}");
+            let removal = Mutation::Update(member("old", false), Expiry::Never);
+            assert_unavailable(&drill.write(side[0], name, removal));
+        }
+    });
+}
+
+#[test]
+fn delete_is_refused_unless_it_also_removes_unseen_data() {
+    let put = |text: &'static str| {
+        Mutation::Put(Value { bytes: text.into(), metadata: Metadata::default() }, Expiry::Never)
+    };
+    let insert = |name: &'static str| {
+        Mutation::Update(Update::Members([(name.into(), true)].into()), Expiry::Never)
+    };
+    let increment = || Mutation::Add(1.into(), Expiry::Never);
+    run_on_five(|drill, primary, side| {
+        // The key, a write for each side, and whether the delete goes by the clock.
+        let cases = [
+            (key("default", "text"), [put("old"), put("new")], false),
+            (key("redis.0", "text"), [put("old"), put("new")], true),
+            (key("default", "counter"), [increment(), increment()], false),
+            (key("redis.0", "counter"), [increment(), increment()], false),
+            (key("default", "set"), [insert("old"), insert("new")], true),
+            (key("redis.0", "set"), [insert("old"), insert("new")], true),
+        ];
+        for (name, [old, _], _) in &cases {
+            assert_eq!(drill.write(primary, name, old.clone()), Ok(()));
+        }
+        cut_off(drill, side);
+        for (name, [_, new], goes_by_clock) in &cases {
+            assert_eq!(drill.write(side[0], name, new.clone()), Ok(()));
+            let result = drill.write(side[0], name, Mutation::Delete);
+            if *goes_by_clock {
+                assert_eq!(result, Ok(()), "{name}");
+            } else {
+                assert_unavailable(&result);
+            }
+        }
+        drill.wait(60);
+        for (name, ..) in cases.iter().filter(|(.., goes_by_clock)| *goes_by_clock) {
+            assert_eq!(drill.get(primary, name).as_deref(), Ok(""), "{name}");
+        }
+    });
+}
