@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::io::{self, ErrorKind, IsTerminal, stdin};
 use std::os::unix::process::ExitStatusExt;
-use std::process::ExitStatus;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group};
@@ -122,6 +122,8 @@ struct ChildProcess {
     /// The child's own process group, which gets the signals. On a
     /// terminal, the child must stay in our group to read input, so it receives SIGINT directly.
     group: Option<Pid>,
+    /// Killed on drop. `None` on a system without a shell.
+    _watchdog: Option<Child>,
 }
 
 impl ChildProcess {
@@ -139,7 +141,9 @@ impl ChildProcess {
             let failure = failure.with_exit(Exit::Child(if is_missing { 127 } else { 126 }));
             failure.with_advice("for a line of shell, write -- sh -c '…'")
         })?;
-        Ok(Self { group: pid_of(&child).filter(|_| has_group), child })
+        let pid = pid_of(&child);
+        let watchdog = pid.and_then(|pid| spawn_watchdog(pid, has_group).ok());
+        Ok(Self { child, group: pid.filter(|_| has_group), _watchdog: watchdog })
     }
 
     /// Waits for the command to exit. Also returns whether it was stopped because the lock was lost.
@@ -178,6 +182,19 @@ impl ChildProcess {
             None => pid_of(&self.child).map_or(Ok(()), |pid| kill_process(pid, signal)),
         };
     }
+}
+
+/// Starts a shell that stops the command if this process is killed, which closes the shell's stdin. Otherwise the command
+/// would run on beside the lock's next holder.
+fn spawn_watchdog(command: Pid, has_group: bool) -> io::Result<Child> {
+    let script = r#"read -r _; kill -s TERM -- "$0" && sleep "$1" && kill -s KILL -- "$0""#;
+    let pid = command.as_raw_nonzero().get();
+    let target = if has_group { -pid } else { pid };
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-c", script, &target.to_string(), &GRACE_PERIOD.as_secs().to_string()]);
+    shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+    // In a group of its own, it outlives a kill of ours.
+    shell.process_group(0).kill_on_drop(true).spawn()
 }
 
 fn pid_of(child: &Child) -> Option<Pid> {

@@ -319,3 +319,14 @@ fn lost_lock_stops_children_of_shell() {
     let output = holder.wait_with_output().expect("it ends");
     assert!(!stderr(&output).contains("survived"));
 }
+
+#[test]
+fn killed_holder_stops_its_command() {
+    let (_dir, node) = Node::standalone(&[]);
+    let mut holder =
+        spawn_holder(&node, &[], "(trap '' TERM; sleep 120; echo survived >&2) && true");
+    holder.kill().expect("the process is ours");
+    // This waits until the command has closed stderr too.
+    let output = holder.wait_with_output().expect("it ends");
+    assert!(!stderr(&output).contains("survived"));
+}
