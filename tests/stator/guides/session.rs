@@ -30,7 +30,11 @@ impl<'a> Session<'a> {
         if let Some((name, command)) = parse_assignment(line) {
             let curl = Curl::parse(&shell::parse_line(command, &self.variables).words)?;
             let header = curl.output_header().ok_or("only a header can be kept in a variable")?;
-            let value = self.request(&curl)?.header(&header);
+            let response = self.request(&curl)?;
+            if response.status >= 400 {
+                return Err(format!("the answer has the status {}", response.status));
+            }
+            let value = response.header(&header);
             let value = value.ok_or(format!("the answer has no {header}"))?;
             self.variables.insert(name.to_owned(), value);
             return Ok(());
@@ -105,9 +109,9 @@ fn compare(actual: &str, expected: &str) -> Result<(), String> {
     if actual == expected { Ok(()) } else { Err(format!("expected {expected:?}, got {actual:?}")) }
 }
 
-/// Parses `NAME=$(command)`.
+/// Parses `NAME=$(command)`, which `|| exit` may follow.
 fn parse_assignment(line: &str) -> Option<(&str, &str)> {
-    let (name, command) = line.split_once("=$(")?;
+    let (name, command) = line.trim_end_matches(" || exit").split_once("=$(")?;
     let is_name = name.bytes().all(|byte| byte.is_ascii_lowercase());
     is_name.then_some((name, command.strip_suffix(')')?))
 }
@@ -130,7 +134,7 @@ impl Curl {
         while let Some(word) = words.next() {
             let mut value = || words.next().ok_or(format!("{word} wants a value"));
             match word.as_str() {
-                "-i" | "-s" => {}
+                "-i" | "-s" | "-sf" => {}
                 "-I" => curl.method = Some("HEAD".to_owned()),
                 "-X" => curl.method = Some(value()?),
                 "-d" => curl.body = Some(value()?),
