@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::harness::{
-    Cluster, Node, Request, assert_success, json, run, stderr, stdout, wait_until,
+    Cluster, Node, PARTITIONS, Request, assert_success, json, run, stderr, stdout, wait_until,
 };
 
 const KEYS: u32 = 300;
@@ -152,7 +152,8 @@ fn backup_fails_and_lists_unreachable_nodes() {
     assert_eq!(output.status.code(), Some(1), "{}", stdout(&output));
     let message = stderr(&output);
     assert!(
-        message.contains("n2, n3 can't be reached\n") && message.contains("partitions 0-255"),
+        message.contains("n2, n3 can't be reached\n")
+            && message.contains(&format!("partitions 0-{}", PARTITIONS - 1)),
         "{message}"
     );
     for command in [&["restore", target][..], &["backup", "verify", target]] {

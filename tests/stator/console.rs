@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
 use self::browser::{Browser, VIEWPORTS};
-use crate::harness::{Cluster, Node, Request, wait_until};
+use crate::harness::{Cluster, Node, PARTITIONS, Request, wait_until};
 
 const CART_QUERY: &str = "bucket=carts&key=alice";
 
@@ -142,7 +142,10 @@ impl Console {
     fn check_live_ring(&mut self, cluster: &mut Cluster, victim: usize) {
         self.open("/ring");
         self.browser.wait_for_text("5 nodes");
-        assert_eq!(self.browser.eval_int("document.querySelectorAll('.wheel a').length"), 256);
+        assert_eq!(
+            self.browser.eval_int("document.querySelectorAll('.wheel a').length"),
+            i64::try_from(PARTITIONS).expect("it is small")
+        );
         assert_eq!(self.browser.eval_int("document.querySelectorAll('.band').length"), 768);
         self.browser.wait_until(
             "the stream is open",

@@ -31,6 +31,9 @@ pub(crate) use stalls::StallWatch;
 /// The timeout for anything that is expected to finish.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_mins(1);
 
+/// The partitions of a test cluster. With the default of 1,024, a dev build spends seconds on each pass over them.
+pub(crate) const PARTITIONS: usize = if cfg!(debug_assertions) { 64 } else { 256 };
+
 /// Sets a stop flag on drop, so that scoped threads end even if the test panics.
 pub(crate) struct StopGuard<'a>(pub(crate) &'a AtomicBool);
 
@@ -86,6 +89,8 @@ pub(crate) fn run(command: Command) -> Output {
 /// Calls `poll` until it returns a value. Panics with `description` on timeout.
 pub(crate) fn wait_until<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + TEST_TIMEOUT;
+    // Many polls start a process, so frequent ones would take a whole core during a long wait.
+    let mut pause = Duration::from_millis(25);
     loop {
         if let Some(value) = poll() {
             return value;
@@ -95,7 +100,8 @@ pub(crate) fn wait_until<T>(description: &str, mut poll: impl FnMut() -> Option<
             "{description}: not within {} s",
             TEST_TIMEOUT.as_secs()
         );
-        std::thread::sleep(Duration::from_millis(25));
+        std::thread::sleep(pause);
+        pause = (pause + pause / 10).min(Duration::from_millis(500));
     }
 }
 

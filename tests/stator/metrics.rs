@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use crate::harness::{
-    Cluster, Node, Redis, Request, assert_success, read, run, stderr, wait_until,
+    Cluster, Node, PARTITIONS, Redis, Request, assert_success, read, run, stderr, wait_until,
 };
 use crate::native;
 use crate::tls::{Certificate, as_strs};
@@ -192,7 +192,7 @@ fn node_serves_exactly_the_documented_metrics() {
     assert!(page.value("stator_peer_phi", &[("peer", "n3")]) > 0.0);
     assert_eq!(page.count("stator_members", &[("state", "down")]), 1);
     assert_eq!(page.count("stator_tolerable_node_losses", &[("keeps", "quorum")]), 0);
-    assert_eq!(page.count("stator_partitions_under_replicated", &[]), 256);
+    assert_eq!(page.count("stator_partitions_under_replicated", &[]), PARTITIONS as u64);
 }
 
 #[test]

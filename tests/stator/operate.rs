@@ -2,7 +2,9 @@
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, Node, Request, assert_success, json, stderr, stdout, wait_until};
+use crate::harness::{
+    Cluster, Node, PARTITIONS, Request, assert_success, json, stderr, stdout, wait_until,
+};
 
 const KEYS: usize = 60;
 
@@ -115,7 +117,7 @@ fn verify_reports_dead_node_and_passes_after_restart() {
         assert!(value.contains("while n3 is dead"), "{number}: {} {value}", response.status);
     }
     let (first, third) = (roots(&cluster.nodes[0]), roots(&cluster.nodes[2]));
-    assert_eq!((first.len(), &first), (256, &third));
+    assert_eq!((first.len(), &first), (PARTITIONS, &third));
     assert!(first.iter().all(Value::is_string), "trees are built");
 }
 
@@ -153,7 +155,7 @@ fn status_shows_node_details_and_unreachable_nodes() {
         |name: &str| members.iter().find(|member| member["name"] == name).expect("a member");
     assert_eq!(
         (&member("n3")["hints"], &member("n3")["node"]["replicas"]),
-        (&0.into(), &256.into())
+        (&0.into(), &PARTITIONS.into())
     );
     assert_eq!(member("n2")["hints"], Value::Null, "unknown for a dead node");
     assert!(member("n2")["node"]["error"].is_string());

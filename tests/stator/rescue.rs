@@ -341,42 +341,49 @@ fn cli_as(node: &Node, token: &str, line: &str) -> Output {
 }
 
 /// The two directories stand for two removed nodes, of which only one has received the last writes.
-#[test]
-fn rows_from_two_directories_keep_their_order() {
-    for is_older_first in [true, false] {
-        let mut cluster = split_by_forced_recoveries(|index, node| {
-            if index == 1 {
-                assert_eq!(node.send(&Request::put("/v1/kv/carts/alice", "old")).status, 204);
-                Redis::connect(&node.resp).command("SET session v EX 100000");
-            }
-        });
-        let [node, removed] = &mut cluster.nodes[..] else { unreachable!("two nodes") };
-        let older = removed.data.with_extension("older");
-        let copy = Command::new("cp").arg("-R").args([&removed.data, &older]).status();
-        assert!(copy.expect("cp runs").success());
-        node.stop();
-        removed.start(&[]);
-        removed.wait_ready();
-        assert_success(&removed.cli(&["delete", "carts", "alice"]));
-        assert_success(&removed.cli(&["put", "carts", "alice", "new"]));
-        assert_eq!(Redis::connect(&removed.resp).command("PERSIST session"), ":1");
-        removed.stop();
-        node.start(&[]);
-        node.wait_ready();
-
-        let rescue = |data: &std::path::Path| {
-            let data = data.to_str().expect("a plain path");
-            let args = ["cluster", "rescue", "--data", data, "--with-doubtful", "--json"];
-            json(&node.cli(&args))["put_back"].clone()
-        };
-        if is_older_first {
-            assert_eq!([rescue(&older), rescue(&removed.data)], [2, 2]);
-        } else {
-            assert_eq!([rescue(&removed.data), rescue(&older)], [2, 0]);
+fn assert_rows_keep_their_order(is_older_first: bool) {
+    let mut cluster = split_by_forced_recoveries(|index, node| {
+        if index == 1 {
+            assert_eq!(node.send(&Request::put("/v1/kv/carts/alice", "old")).status, 204);
+            Redis::connect(&node.resp).command("SET session v EX 100000");
         }
-        assert_eq!(Redis::connect(&node.resp).command("TTL session"), ":-1");
-        assert_eq!(node.send(&Request::get("/v1/kv/carts/alice")).body, b"new"[..]);
+    });
+    let [node, removed] = &mut cluster.nodes[..] else { unreachable!("two nodes") };
+    let older = removed.data.with_extension("older");
+    let copy = Command::new("cp").arg("-R").args([&removed.data, &older]).status();
+    assert!(copy.expect("cp runs").success());
+    node.stop();
+    removed.start(&[]);
+    removed.wait_ready();
+    assert_success(&removed.cli(&["delete", "carts", "alice"]));
+    assert_success(&removed.cli(&["put", "carts", "alice", "new"]));
+    assert_eq!(Redis::connect(&removed.resp).command("PERSIST session"), ":1");
+    removed.stop();
+    node.start(&[]);
+    node.wait_ready();
+
+    let rescue = |data: &std::path::Path| {
+        let data = data.to_str().expect("a plain path");
+        let args = ["cluster", "rescue", "--data", data, "--with-doubtful", "--json"];
+        json(&node.cli(&args))["put_back"].clone()
+    };
+    if is_older_first {
+        assert_eq!([rescue(&older), rescue(&removed.data)], [2, 2]);
+    } else {
+        assert_eq!([rescue(&removed.data), rescue(&older)], [2, 0]);
     }
+    assert_eq!(Redis::connect(&node.resp).command("TTL session"), ":-1");
+    assert_eq!(node.send(&Request::get("/v1/kv/carts/alice")).body, b"new"[..]);
+}
+
+#[test]
+fn rows_keep_their_order_if_older_directory_is_rescued_first() {
+    assert_rows_keep_their_order(true);
+}
+
+#[test]
+fn rows_keep_their_order_if_newer_directory_is_rescued_first() {
+    assert_rows_keep_their_order(false);
 }
 
 /// Whoever may merge a row could forge its versions.

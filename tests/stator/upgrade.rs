@@ -10,7 +10,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::harness::{
-    BINARY, Cluster, Node, Redis, Request, assert_success, json, stderr, stdout, wait_until,
+    BINARY, Cluster, Node, PARTITIONS, Redis, Request, assert_success, json, stderr, stdout,
+    wait_until,
 };
 
 const WRITERS: usize = 4;
@@ -217,14 +218,17 @@ fn status_summarizes_health_and_counts_replicas() {
     assert_eq!(status["health"]["state"], "degraded", "{status:#}");
     assert_eq!(status["endures"]["data"]["nodes"], 1, "two copies are left: {status:#}");
     let under_replicated = status["health"]["under_replicated"].as_array().expect("a list");
-    assert_eq!(under_replicated.len(), 256);
+    assert_eq!(under_replicated.len(), PARTITIONS);
     assert_eq!(under_replicated[0]["in_sync"], serde_json::json!(["n1", "n2"]));
     wait_until("all data is fully replicated again", || {
         first_line(&cluster).starts_with("Healthy").then_some(())
     });
     let log = wait_until("the log says that n3 is filled", || {
         let log = cluster.nodes[2].read_log();
-        log.split_once("n3 lost 256 partitions")?.1.contains("are filled").then_some(log)
+        log.split_once(&format!("n3 lost {PARTITIONS} partitions"))?
+            .1
+            .contains("are filled")
+            .then_some(log)
     });
     // The log must not have a line per partition.
     assert!(log.lines().filter(|line| line.contains("in reads")).count() < 9, "{log}");

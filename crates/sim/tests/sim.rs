@@ -1,4 +1,6 @@
 //! End-to-end tests of the simulator: determinism, small sweeps, fault coverage and regression seeds.
+//!
+//! The sweeps and seeds take minutes: `cargo test --workspace --test sim -- --ignored` runs them.
 
 #[path = "sim/listings.rs"]
 mod listings;
@@ -53,6 +55,7 @@ fn trace_mode_does_not_affect_hash() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn small_sweep_passes_and_injects_every_fault() {
     let totals = Sweep { seeds: 0..40, minutes: 1, nodes: None, life: Life::Swarm }.run(|report| {
         assert_eq!(report.violations, [], "seed {}", report.seed);
@@ -63,6 +66,7 @@ fn small_sweep_passes_and_injects_every_fault() {
 
 /// Rules 14 to 17: no write is lost or misread while operators keep changing the ring.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn ring_changes_lose_nothing_and_settle() {
     let sweep = Sweep { seeds: 0..8, minutes: 2, nodes: None, life: Life::Elastic };
     let (mut commits, mut departures) = (0, 0);
@@ -77,6 +81,7 @@ fn ring_changes_lose_nothing_and_settle() {
 /// In seed 3, an owner with a fast clock drops rows on its own. In seed 310, a delayed increment races with a
 /// later run of increments.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn typed_objects_match_model() {
     for seed in [3, 310] {
         let sweep = Sweep { seeds: seed..seed + 1, minutes: 2, nodes: None, life: Life::Types };
@@ -88,6 +93,7 @@ fn typed_objects_match_model() {
 /// does not read first, seed 5 loses an increment and seed 7 revives an expired counter.
 /// If replicas forget the tombstones that they have collected, a late put of seed 21 brings a deleted key back.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn redis_commands_match_model_under_faults() {
     for seed in [1, 5, 7, 21] {
         let sweep = Sweep { seeds: seed..seed + 1, minutes: 1, nodes: None, life: Life::Commands };
@@ -98,6 +104,7 @@ fn redis_commands_match_model_under_faults() {
 /// Covers safety rules 26 to 28. In seed 9, the requests for a single page overload the node that issues
 /// them.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn listings_are_complete_and_dropped_buckets_stay_empty() {
     let (mut listings, mut drops, mut conversions) = (0, 0, 0);
     Sweep { seeds: 7..10, minutes: 1, nodes: None, life: Life::Lifecycle }.run(|report| {
@@ -111,6 +118,7 @@ fn listings_are_complete_and_dropped_buckets_stay_empty() {
 
 /// In seed 0, nodes accept revoked tokens again if merging loses revocations.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn revoked_tokens_stay_revoked() {
     let sweep = Sweep { seeds: 0..4, minutes: 3, nodes: None, life: Life::Users };
     let mut changes = 0;
@@ -123,6 +131,7 @@ fn revoked_tokens_stay_revoked() {
 
 /// Checks safety rule 23 with change feed consumers that are killed repeatedly.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn change_feed_copies_match_buckets() {
     let sweep = Sweep { seeds: 0..4, minutes: 1, nodes: None, life: Life::Feed };
     let (mut changes, mut kills) = (0, 0);
@@ -136,6 +145,7 @@ fn change_feed_copies_match_buckets() {
 
 /// One seed for each release.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn rolling_upgrades_lose_nothing_and_suit_old_nodes() {
     Sweep { seeds: 0..3, minutes: 1, nodes: Some(3), life: Life::Upgrade }.run(|report| {
         assert_eq!(report.violations, [], "seed {}", report.seed);
@@ -221,6 +231,7 @@ const REGRESSIONS: [(u64, u64, Option<Tuning>, &str); 10] = [
 ];
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn regression_seeds_pass() {
     for (seed, minutes, tuning, bug) in REGRESSIONS {
         let (life, trace_mode) = (Life::Swarm, TraceMode::Hash);
@@ -231,6 +242,7 @@ fn regression_seeds_pass() {
 
 /// Seed 82: an old owner pushed more cold objects than a shard admits, so its handover never ended.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn cold_handover_passes_low_request_limit() {
     let (life, trace_mode) = (Life::All, TraceMode::Hash);
     let output =
@@ -240,6 +252,7 @@ fn cold_handover_passes_low_request_limit() {
 
 /// Seed 44: a put must not be asked to retry during a move if the new owner would accept it.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn put_reaches_new_owners_during_move() {
     let (life, trace_mode) = (Life::Elastic, TraceMode::Hash);
     let output =
@@ -249,6 +262,7 @@ fn put_reaches_new_owners_during_move() {
 
 /// Seed 58: an old owner must not drop its copy while a new owner has the data only in memory.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn handover_waits_for_durable_copies() {
     let (life, trace_mode) = (Life::Elastic, TraceMode::Hash);
     let output =
@@ -259,6 +273,7 @@ fn handover_waits_for_durable_copies() {
 /// Seed 310: a put that needs all three owners must succeed even if, by the time it reaches one of them, the
 /// write has been superseded and collected everywhere.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn put_arriving_after_collection_is_acknowledged() {
     let (life, trace_mode) = (Life::Swarm, TraceMode::Hash);
     let output =
@@ -269,6 +284,7 @@ fn put_arriving_after_collection_is_acknowledged() {
 /// These seeds fail if a get completes on a digest alone, a rollback is mistaken for a crash, a wrong clock
 /// is trusted, a put is minted late, or requests don't avoid partially failed nodes.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn stalls_rollbacks_and_wrong_clocks_are_safe() {
     for (life, seed) in [
         (Life::Swarm, 0),
@@ -292,6 +308,7 @@ fn stalls_rollbacks_and_wrong_clocks_are_safe() {
 /// An exchange that reads a state and then waits for budget must not send it after a collection round has
 /// pruned it.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn exchange_does_not_undo_collection() {
     let (life, trace_mode) = (Life::Strong, TraceMode::Hash);
     let output =
@@ -302,6 +319,7 @@ fn exchange_does_not_undo_collection() {
 /// Seed 174: a node has to forward a hint, but the bucket's only replica is dead. If the node kept the hint
 /// forever, the ring change would never finish, and the dead node could not be removed.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn hint_for_dead_primary_does_not_block_ring_change() {
     let (life, trace_mode) = (Life::Strong, TraceMode::Hash);
     let output =
@@ -312,6 +330,7 @@ fn hint_for_dead_primary_does_not_block_ring_change() {
 /// Seed 956: while the cluster shrinks to two nodes, a node that has lost its data must not wait for a
 /// majority that needs its own vote.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn refill_does_not_wait_for_own_vote() {
     let (life, trace_mode) = (Life::Strong, TraceMode::Hash);
     let output =
@@ -324,6 +343,7 @@ fn refill_does_not_wait_for_own_vote() {
 /// the Merkle tree after it has been left out. The other seeds fail if an unreadable replica is trusted to
 /// complete a refill or heal an object.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn double_loss_is_not_reported_as_absent() {
     for seed in [4, 5, 23, 31, 256] {
         let (life, trace_mode) = (Life::TwoLosses, TraceMode::Hash);
@@ -402,6 +422,7 @@ fn all_life_exercises_every_workload() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn abandoned_sessions_are_freed_after_all_faults() {
     // In seed 229, a node loses its store just after it has handed partitions over.
     for seed in [2, 229] {
@@ -412,6 +433,7 @@ fn abandoned_sessions_are_freed_after_all_faults() {
 
 /// In this seed, a move's Paxos rounds also meet cold disks, a limit of four requests and a dead owner.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn full_disk_queue_is_no_reason_for_hints_in_other_zones() {
     let sweep = Sweep { seeds: 200..201, minutes: 1, nodes: None, life: Life::All };
     sweep.run(|report| assert_eq!(report.violations, []));
@@ -419,12 +441,14 @@ fn full_disk_queue_is_no_reason_for_hints_in_other_zones() {
 
 /// In seed 21, a proposer retried a little sooner than the other regions could answer.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn strong_reads_finish_across_distant_regions() {
     let sweep = Sweep { seeds: 21..22, minutes: 1, nodes: None, life: Life::Regions };
     sweep.run(|report| assert_eq!(report.violations, []));
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn stamps_restart_after_a_clock_is_corrected_between_typed_writes() {
     let sweep = Sweep { seeds: 198..199, minutes: 1, nodes: None, life: Life::All };
     sweep.run(|report| assert_eq!(report.violations, []));

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use crate::harness::process::{BINARY, isolated_command};
 use crate::harness::{
-    Request, Response, free_ports, in_shell, run, run_with_stdin, stator, wait_until,
+    PARTITIONS, Request, Response, free_ports, in_shell, run, run_with_stdin, stator, wait_until,
 };
 
 /// The longest timeout that a node accepts, so that requests outlast a stalled machine.
@@ -78,10 +78,8 @@ impl Node {
         command.args(["--resp", &self.resp, "--shards", "2", "--data"]).arg(&self.data);
         command.args(&self.flags).args(extra_flags);
         command.env("STATOR_REQUEST_TIMEOUT", format!("{REQUEST_TIMEOUT:?}"));
-        // Use a quarter of the default partition count, since an unoptimised build spends seconds on each
-        // pass over all partitions.
         if extra_flags.contains(&"--init") {
-            command.env("STATOR_PARTITIONS", "256");
+            command.env("STATOR_PARTITIONS", PARTITIONS.to_string());
         }
         command
     }

@@ -11,26 +11,31 @@ fn assert_clean(seed: u64, nodes: Option<usize>) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn counts_stay_exact_when_shard_count_changes() {
     assert_clean(21, Some(1));
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn emptied_collection_is_not_listed() {
     assert_clean(2, None);
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn strong_key_is_listed_with_latest_expiry() {
     assert_clean(7, None);
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn old_owners_list_nothing_after_reads_have_moved() {
     assert_clean(10, None);
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn fencing_tokens_increase_across_drop_during_move() {
     assert_clean(20, Some(1));
 }

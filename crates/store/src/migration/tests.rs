@@ -59,6 +59,18 @@ fn check(store: &MigratingStore, model: &Model, random: &mut Random) {
     assert!(page.eq(expected));
 }
 
+/// Uses a new thread, because a merge pauses in proportion to the CPU time that its thread has used.
+fn merge_all_tables(store: &MigratingStore) {
+    let engine = &store.stores.new.engine;
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            engine.seal();
+            engine.flush().expect("flushed");
+            while engine.merge(true).expect("merged") {}
+        });
+    });
+}
+
 #[test]
 fn migration_survives_writes_and_restarts() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -85,9 +97,7 @@ fn migration_survives_writes_and_restarts() {
             store.write(&[batch]).expect("written");
         }
         // Deletions must hide old objects, however often tables are merged.
-        store.stores.new.engine.seal();
-        store.stores.new.engine.flush().expect("flushed");
-        while store.stores.new.engine.merge(true).expect("merged") {}
+        merge_all_tables(&store);
         check(&store, &model, &mut random);
         thread::sleep(Duration::from_millis(20 * open_count));
     }
