@@ -187,7 +187,7 @@ impl ChildProcess {
 /// Starts a shell that stops the command if this process is killed, which closes the shell's stdin. Otherwise the command
 /// would run on beside the lock's next holder.
 fn spawn_watchdog(command: Pid, has_group: bool) -> io::Result<Child> {
-    let script = r#"read -r _; kill -s TERM -- "$0" && sleep "$1" && kill -s KILL -- "$0""#;
+    let script = r#"read -r _; kill -s TERM -- "$0" || exit; sleep "$1"; kill -s KILL -- "$0""#;
     let pid = command.as_raw_nonzero().get();
     let target = if has_group { -pid } else { pid };
     let mut shell = Command::new("/bin/sh");
