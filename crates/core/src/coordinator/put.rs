@@ -513,6 +513,7 @@ fn to_request_error(error: MintError, round: CollectRound) -> RequestError {
             RequestError::TooManySiblings { siblings, max }
         }
         MintError::ClocksDisagree => RequestError::ClocksDisagree,
+        MintError::NeedsPrimary => RequestError::NotEnoughReplicas { needed: 1, reachable: 0 },
         MintError::HintsFull => RequestError::Overloaded,
     }
 }

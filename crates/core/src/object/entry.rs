@@ -31,7 +31,7 @@ pub struct Entry {
     /// its rank, or the type to which an expiry applies. In a counter, its origin (safety rule 24).
     pub since: Stamp,
     /// Orders registers with equal stamps. It is the same in all rows of a command, unlike the actor of their dots, so
-    /// one command wins them all. In a head, it records that the writer saw an expiry, or that an expiry is an initial one.
+    /// one command wins them all. In a head's row, it records the writer's knowledge of the expiry.
     /// Needs the third data format, unless it is 0.
     pub tie: u32,
     pub slot: Slot,

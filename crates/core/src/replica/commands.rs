@@ -34,6 +34,8 @@ pub(crate) struct CommandWrites<'a> {
     pub(crate) wall: WallTime,
     /// See [`super::Write::undisputed_time`].
     pub(crate) undisputed_time: Option<WallTime>,
+    /// Whether this node mints in place of a primary.
+    pub(crate) is_fallback: bool,
 }
 
 pub(crate) struct MintedCommands {
@@ -140,7 +142,13 @@ impl CommandWrites<'_> {
         let next_dot = &mut |index: usize| {
             store.next_dot(&keys[index], before[index].vector().len() > PRUNE_THRESHOLD)
         };
-        let mut minter = CommandMinter { next_dot, rule: self.rule, stamp, wall: self.wall };
+        let mut minter = CommandMinter {
+            next_dot,
+            rule: self.rule,
+            stamp,
+            wall: self.wall,
+            is_fallback: self.is_fallback,
+        };
         let mut after = before.clone();
         let dots = command.apply(&mut after, &mut minter).map_err(MintError::Type)?;
 
@@ -191,6 +199,13 @@ impl CommandWrites<'_> {
     ) -> Result<(), MintError> {
         if self.undisputed_time.is_some_and(|time| change.removes_disputed(head, self.wall, time)) {
             return Err(MintError::ClocksDisagree);
+        }
+        if self.is_fallback && change.inserted_container().is_some() {
+            // The insertion would set a floor, which also deletes the members that only the primaries have.
+            let old = Head::from_state(head);
+            if old.stored_container().is_some() && !old.is_deleted && old.has_expired(self.wall) {
+                return Err(MintError::NeedsPrimary);
+            }
         }
         // If a `DEL` has arrived since a late `HSET` was checked, the writer must check again (rule 2).
         if let Precedence::AtMost(max) = precedence

@@ -81,6 +81,8 @@ pub enum MintError {
     Outdated,
     /// The write would remove a value that has expired locally but not according to a peer's clock.
     ClocksDisagree,
+    /// A fallback would remove an expired collection, of which it may have only a part.
+    NeedsPrimary,
 }
 
 /// Tracks the newest stamp minted by this shard, so that the next one is higher. Stamps from the future are

@@ -4,7 +4,7 @@
 
 mod codec;
 
-use super::expiry::{SAW_EXPIRY, mark_initial_expiry, remove_overruled};
+use super::expiry::{MAY_HAVE_MISSED_EXPIRY, SAW_EXPIRY, mark_initial_expiry, remove_overruled};
 use super::{Change, Edit, Head, Minter, Seen, TypeError, member_rank, rank_to_confirm};
 use crate::object::{Cell, ConflictRule, Container, Entry, Generation, ObjectKey, ObjectState};
 use crate::time::{Stamp, WallTime};
@@ -60,6 +60,8 @@ pub struct CommandMinter<'a> {
     /// Like [`Minter::stamp`], for all rows.
     pub stamp: Stamp,
     pub wall: WallTime,
+    /// Whether this node mints in place of a primary.
+    pub is_fallback: bool,
 }
 
 impl CommandMinter<'_> {
@@ -154,12 +156,13 @@ impl Command {
             rank_head(&mut rows[0], dot, container, rank, minter)?;
         }
         let continues_value = self.head.as_ref().is_some_and(|head| !head.replaces_members());
-        if saw_expiry
-            && continues_value
+        if continues_value
+            && (saw_expiry || minter.is_fallback)
             && let Some(dot) = dots[0]
         {
+            let tie = if saw_expiry { SAW_EXPIRY } else { MAY_HAVE_MISSED_EXPIRY };
             let heads = rows[0].fresh_entries(dot).filter(|new| matches!(new.cell, Cell::Head(_)));
-            heads.for_each(|head| head.tie = SAW_EXPIRY);
+            heads.for_each(|head| head.tie = tie);
         }
         Ok(dots)
     }

@@ -10,19 +10,21 @@ use smallvec::SmallVec;
 
 use super::counter_base::CounterBase;
 use super::row::{Head, Row};
-use super::{Change, head_rank};
+use super::{Change, Edit, head_rank};
 use crate::object::{Cell, Container, Entry, ObjectState};
 use crate::time::{Stamp, WallTime};
 use crate::version::Dot;
 
 /// The tie number of a head whose writer has seen the collection's expiry.
 pub(super) const SAW_EXPIRY: u32 = 1;
+/// The tie number of any other head that a fallback has minted. Its writer may have missed the expiry.
+pub(super) const MAY_HAVE_MISSED_EXPIRY: u32 = 2;
 /// The tie number of an initial expiry whose writer has seen earlier writes, such as a delete.
 const INITIAL: u32 = 1;
 /// The tie number of an initial expiry whose writer has seen no write at all.
 const INITIAL_IN_NEW_ROW: u32 = 2;
 
-/// Marks the expiry that `change` has just written with `stamp`, if there is one. Needs the third data format.
+/// Marks the expiry that `change` has just written with `stamp`, if it is an initial one. Needs the third data format.
 pub(crate) fn mark_initial_expiry(
     row: &mut ObjectState,
     change: &Change,
@@ -30,8 +32,12 @@ pub(crate) fn mark_initial_expiry(
     stamp: Stamp,
     was_unwritten: bool,
 ) {
+    let is_replacement = matches!(change.edits.first(), Some(Edit::Clear(None) | Edit::Delete(_)));
+    if change.expires_at.is_none() || is_replacement {
+        return;
+    }
     // A second entry is one that the writer has seen, and means to override.
-    if change.expires_at.is_none() || row.entries().iter().filter(|e| is_expiry(e)).count() != 1 {
+    if row.entries().iter().filter(|entry| is_expiry(entry)).count() > 1 {
         return;
     }
     let mut fresh = row.fresh_entries(first_dot);
@@ -119,7 +125,7 @@ fn has_value_without_entry(
     let is_older = |stamp: Stamp| creations.clone().all(|creation| stamp < creation);
     let has_no_entry = |entry: &Entry| match entry.cell {
         Cell::Head(_) => {
-            entry.tie != SAW_EXPIRY && creations.clone().all(|creation| entry.stamp != creation)
+            entry.tie == 0 && creations.clone().all(|creation| entry.stamp != creation)
         }
         Cell::Count(_) => is_older(entry.since),
         _ => false,

@@ -187,6 +187,7 @@ fn mint(
         round: rounds.is_known(plan.partition).then(|| rounds.get(plan.partition).0),
         wall,
         undisputed_time: undisputed_time(cx),
+        is_fallback: plan.minter.hint_owner.is_some(),
     };
     let take = |pending: &mut PendingCommand| CommandWrite {
         precedence: pending.request.precedence.at(wall),

@@ -38,7 +38,13 @@ impl Rows {
             Dot { actor: ActorId::new(actors[row]), counter }
         };
         let stamp = Stamp::mint(NOW, self.0.iter().map(ObjectState::newest_stamp)).next();
-        let mut minter = CommandMinter { next_dot, rule: ConflictRule::Siblings, stamp, wall: NOW };
+        let mut minter = CommandMinter {
+            is_fallback: false,
+            next_dot,
+            rule: ConflictRule::Siblings,
+            stamp,
+            wall: NOW,
+        };
         command.apply(&mut self.0, &mut minter).expect("the command fits the type");
         for row in &self.0 {
             assert_eq!(ObjectState::decode(&row.encode()).as_ref(), Ok(row));

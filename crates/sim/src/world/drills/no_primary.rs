@@ -1,9 +1,10 @@
 //! The side of a split that has none of a key's primaries. It sees only its own writes to that key (rule 24).
 
 use stator_core::object::{Metadata, ObjectKey, Value};
-use stator_core::types::{Kind, Tally, Update};
+use stator_core::types::{Document, Kind, Tally, Update};
 use stator_db::{Error, Expiry, Mutation};
 
+use super::regions::run_regions;
 use super::{Drill, add, key, run_drill};
 
 const BUCKETS: [&str; 2] = ["default", "redis.0"];
@@ -119,6 +120,27 @@ fn addition_does_not_shorten_the_life_of_an_unseen_value() {
 }
 
 #[test]
+fn addition_without_an_expiry_keeps_that_of_an_unseen_value() {
+    run_on_five(|drill, primary, side| {
+        let keys = keys_for(&[()]);
+        let expiry = Expiry::At(drill.in_seconds(100));
+        for (name, addition, ()) in &keys {
+            drill.update(primary, name, addition.update(drill, 1), expiry);
+        }
+        cut_off(drill, side);
+        for (name, addition, ()) in &keys {
+            for (number, node) in [(2, side[0]), (3, side[1])] {
+                drill.update(node, name, addition.update(drill, number), Expiry::Never);
+            }
+        }
+        drill.wait(90);
+        for (name, ..) in &keys {
+            assert_eq!(drill.get(primary, name).as_deref(), Ok(""), "{name}");
+        }
+    });
+}
+
+#[test]
 fn increment_does_not_end_an_unseen_number() {
     run_on_five(|drill, primary, side| {
         let keys = BUCKETS.map(|bucket| key(bucket, "number"));
@@ -165,6 +187,54 @@ fn new_value_keeps_its_expiry_unless_another_is_alive() {
 #[track_caller]
 fn assert_unavailable<T: std::fmt::Debug>(result: &Result<T, Error>) {
     assert!(result.as_ref().is_err_and(Error::is_unavailable), "{result:?}");
+}
+
+#[test]
+fn insertion_into_an_expired_part_deletes_no_unseen_member() {
+    run_on_five(|drill, primary, side| {
+        let keys = BUCKETS.map(|bucket| key(bucket, "cart"));
+        let insertion = |drill: &Drill, number| Addition::Insertion.update(drill, number);
+        for name in &keys {
+            create(drill, primary, name, insertion(drill, 1), Lifetime::RenewedForLong);
+        }
+        cut_off(drill, side);
+        for name in &keys {
+            drill.update(side[0], name, insertion(drill, 2), Expiry::At(drill.in_seconds(2)));
+        }
+        drill.wait(5);
+        for name in &keys {
+            for expiry in [Expiry::Never, Expiry::At(drill.in_seconds(100))] {
+                let update = Mutation::Update(insertion(drill, 3), expiry);
+                assert_unavailable(&drill.write(side[0], name, update));
+            }
+        }
+        drill.wait(60);
+        for name in &keys {
+            assert_eq!(drill.get(primary, name), Ok(Addition::Insertion.expected(2)), "{name}");
+        }
+    });
+}
+
+#[test]
+fn replacement_gives_its_expiry_to_an_unseen_value() {
+    run_regions(&[3, 3], |drill| {
+        let replacements = [
+            (Addition::Increment, Document::Counter(5.into())),
+            (Addition::Insertion, Document::Set(["new".into()].into())),
+        ];
+        let keys =
+            replacements.each_ref().map(|(addition, _)| key("default", format!("{addition:?}")));
+        drill.split(&[3, 4, 5], 20);
+        for (name, (addition, document)) in keys.iter().zip(replacements) {
+            drill.update(0, name, addition.update(drill, 1), Expiry::Never);
+            drill.wait(1);
+            drill.update(3, name, Update::Set(document), Expiry::At(drill.in_seconds(70)));
+        }
+        drill.wait(90);
+        for name in &keys {
+            assert_eq!(drill.get(0, name).as_deref(), Ok(""), "{name}");
+        }
+    });
 }
 
 #[test]
