@@ -2,7 +2,9 @@
 //!
 //! The newest entry wins, unless it is an *initial* one: an update found no value, and gave the new one an expiry. That
 //! update may have missed a value. For example, a cart is renewed for 30 days, and a client that is cut off from it adds an
-//! item, with the bucket's time to live of one day. So an initial expiry never shortens the life of another value.
+//! item, with the bucket's time to live of one day. So an initial expiry yields to any later one.
+//!
+//! A permanent value may have no entry. It wins only where [`has_value_without_entry`] can recognise it.
 
 use std::cmp::Reverse;
 
