@@ -39,7 +39,7 @@ pub use command::{Basis, Command, CommandMinter, Receipt, RowReceipt};
 pub use compact::{compact_row, is_past_retention, retention_end, without_deleted};
 pub(crate) use counter_base::{CounterExpiry, counter_base};
 pub use document::{Document, Kind, Tally, TypeError, Update, parse_score};
-pub(crate) use expiry::mark_initial_expiry;
+pub(crate) use expiry::ExpiryMarks;
 pub use head_rank::{has_rival_heads, member_rank, rank_to_confirm, was_confirmed, was_emptied};
 pub use removal::{Removal, RemovalPlan, last_exact_delete, member_fingerprints};
 pub use row::{Head, member_value};

@@ -28,7 +28,7 @@ use stator_core::types::{
     member_value,
 };
 
-pub(crate) use self::replace::{remove_copied, replace_seen};
+pub(crate) use self::replace::{finish_with_removal, replace_seen};
 pub use self::update::UpdateOutcome;
 pub(crate) use self::update::{
     check_insertion, check_put_kind, insert_as_sibling, put, retry, trim, update,
@@ -438,14 +438,19 @@ impl<'a> TypedObject<'a> {
         }
     }
 
+    /// Whether the head's read needed no fallback beside a single primary.
+    const fn was_read_from_primaries(&self) -> bool {
+        let responders = self.reply.replicas;
+        responders.fallbacks == 0 || responders.primaries > 1
+    }
+
     /// Executes a listing. Fallbacks can't serve listings, so in sloppy mode a single primary is enough if no
     /// others are reachable.
     async fn list(&self, db: &Db<'_>, request: ListRequest) -> Result<ListPage, Error> {
         if !db.is_sloppy(self.key.bucket()) {
             return db.list(request).await;
         }
-        let responders = self.reply.replicas;
-        if responders.fallbacks == 0 || responders.primaries > 1 {
+        if self.was_read_from_primaries() {
             match db.first_attempt().list(request.clone()).await {
                 Err(error) if error.is_unavailable() => {}
                 page => return page,

@@ -175,7 +175,7 @@ impl Db<'_> {
     /// Deletes the value that was read or copied as `current`. A later write survives.
     pub async fn remove_observed(&self, key: ObjectKey, current: Lookup) -> Result<(), Error> {
         if let Some(removal) = current.copied {
-            return Box::pin(typed::remove_copied(self, &key, *removal)).await;
+            return Box::pin(typed::finish_with_removal(self, &key, removal.into_command())).await;
         }
         match current.seen {
             Seen::Missing => Ok(()),
@@ -188,6 +188,7 @@ impl Db<'_> {
                 .await
                 .map(drop),
             Seen::Typed(head) if self.node.view().all_support(Feature::ConditionalRemovals) => {
+                head.require_primary()?;
                 typed::put(self, key, types::Change::delete_seen(head.seen())).await.map(drop)
             }
             Seen::Typed(_) => self.delete(key, None).await.map(drop),
@@ -276,6 +277,7 @@ impl Db<'_> {
                 self.put_row(to, None, NewValue::Value(value), Precedence::Newest).await?;
             }
             Seen::Typed(head) => {
+                head.require_primary()?;
                 let mut object = TypedObject::new(self, from, (**head).clone());
                 // Members are listed under the newest head. A counter must be copied as it was seen, since a rename
                 // leaves later increments behind.

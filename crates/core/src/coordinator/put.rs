@@ -472,6 +472,7 @@ fn mint(
         max_siblings: properties.mutable.max_siblings,
         max_sibling_bytes: max_sibling_bytes(properties.mutable.max_siblings, cx.view),
         format: cx.view.common_format,
+        is_fallback: plan.minter.hint_owner.is_some(),
     };
     let (wall, waiter) = (cx.now.wall, Waiter::Coordinator(info.id));
     let minted = match plan.minter.hint_owner {

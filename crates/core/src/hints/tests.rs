@@ -97,6 +97,7 @@ impl Fallback {
             is_read_stale: false,
             max_sibling_bytes: MAX_SIBLING_BYTES,
             format: DataFormat::CURRENT,
+            is_fallback: true,
             undisputed_time: None,
         };
         let Self { hints, commits, disk, out, stamps, .. } = self;

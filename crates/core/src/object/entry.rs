@@ -97,6 +97,11 @@ impl Cell {
         matches!(self, Self::Cleared { .. } | Self::Deleted(_))
     }
 
+    /// Whether this is a counter of any kind. In a head, its entry's `since` is the stamp at which the counter began.
+    pub(crate) const fn records_origin(&self) -> bool {
+        matches!(self, Self::Count(_) | Self::Min(_) | Self::Max(_) | Self::Distinct(_))
+    }
+
     pub const fn is_marker(&self) -> bool {
         matches!(self, Self::Cleared { .. })
     }

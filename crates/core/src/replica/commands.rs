@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::read::{OldState, decode_or_default};
-use super::write::{MintError, Stamps, merge_seen};
+use super::write::{MintError, Stamps, check_expired, merge_seen};
 use super::{NewState, Replica, WriteCause};
 use crate::encoded::{EncodedState, Manifest};
 use crate::object::{ConflictRule, Generation, ObjectKey, ObjectState};
@@ -197,16 +197,7 @@ impl CommandWrites<'_> {
         head: &ObjectState,
         precedence: Precedence,
     ) -> Result<(), MintError> {
-        if self.undisputed_time.is_some_and(|time| change.removes_disputed(head, self.wall, time)) {
-            return Err(MintError::ClocksDisagree);
-        }
-        if self.is_fallback && change.inserted_container().is_some() {
-            // The insertion would set a floor, which also deletes the members that only the primaries have.
-            let old = Head::from_state(head);
-            if old.stored_container().is_some() && !old.is_deleted && old.has_expired(self.wall) {
-                return Err(MintError::NeedsPrimary);
-            }
-        }
+        check_expired(change, head, self.wall, self.undisputed_time, self.is_fallback)?;
         // If a `DEL` has arrived since a late `HSET` was checked, the writer must check again (rule 2).
         if let Precedence::AtMost(max) = precedence
             && change.inserted_container().is_some()

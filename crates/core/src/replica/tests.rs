@@ -47,6 +47,7 @@ pub(super) fn write<'a>(
         is_read_stale: false,
         max_sibling_bytes: MAX_SIBLING_BYTES,
         format: DataFormat::CURRENT,
+        is_fallback: false,
         undisputed_time: None,
     }
 }

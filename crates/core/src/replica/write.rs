@@ -17,8 +17,8 @@ use crate::protocol::store::ReadStore;
 use crate::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
 use crate::token::Partition;
 use crate::types::{
-    Change, CounterExpiry, Document, Head, Minter, TypeError, check_overwrite, counter_created_at,
-    mark_initial_expiry,
+    Change, CounterExpiry, Document, ExpiryMarks, Head, Minter, TypeError, check_overwrite,
+    counter_created_at,
 };
 use crate::version::Dot;
 
@@ -47,6 +47,8 @@ pub struct Write<'a> {
     pub max_sibling_bytes: usize,
     /// The newest data format that all members read.
     pub format: DataFormat,
+    /// Whether this node mints in place of a primary.
+    pub is_fallback: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -161,13 +163,10 @@ impl Write<'_> {
             NewValue::Command(_) => unreachable!("commands are minted in batches"),
             NewValue::Typed(change) => {
                 let state = merge_seen(state, &change, self.is_read_stale)?;
-                if self
-                    .undisputed_time
-                    .is_some_and(|time| change.removes_disputed(&state, wall, time))
-                {
-                    return Err(MintError::ClocksDisagree);
-                }
-                return apply_typed(&change, self.rule, self.format, state, mint, wall, stamps);
+                check_expired(&change, &state, wall, self.undisputed_time, self.is_fallback)?;
+                let stamp = stamps.mint_typed(wall, state.newest_stamp());
+                let minter = Minter { next_dot: mint, stamp, wall, is_fallback: self.is_fallback };
+                return apply_typed(&change, self.rule, self.format, state, minter);
             }
         };
         if self.rule == ConflictRule::Siblings && self.context == Context::default() {
@@ -192,7 +191,7 @@ impl Write<'_> {
             expiry.restore(&mut state, mint);
         }
         if self.context.is_typed || !entries.is_empty() {
-            let minter = Minter { next_dot: mint, stamp, wall };
+            let minter = Minter { next_dot: mint, stamp, wall, is_fallback: self.is_fallback };
             Change::mark_overwritten(&mut state, entries, created_at, &self.context, minter);
         }
         let context = self.context.after_put(dot, &state);
@@ -239,22 +238,39 @@ pub(crate) fn merge_seen(
     }
 }
 
+/// Refuses a change that would remove an expired value which may be alive elsewhere.
+pub(super) fn check_expired(
+    change: &Change,
+    state: &ObjectState,
+    wall: WallTime,
+    undisputed_time: Option<WallTime>,
+    is_fallback: bool,
+) -> Result<(), MintError> {
+    if undisputed_time.is_some_and(|time| change.removes_disputed(state, wall, time)) {
+        return Err(MintError::ClocksDisagree);
+    }
+    // The floor would also delete the members that only the primaries have.
+    if is_fallback && change.removes_expired_collection(state, wall) {
+        return Err(MintError::NeedsPrimary);
+    }
+    Ok(())
+}
+
 fn apply_typed(
     change: &Change,
     rule: ConflictRule,
     format: DataFormat,
     mut state: ObjectState,
-    mint: &mut dyn FnMut() -> Dot,
-    wall: WallTime,
-    stamps: &mut Stamps,
+    minter: Minter<'_>,
 ) -> Result<(ObjectState, Dot, Context), MintError> {
-    let dot = mint();
-    let stamp = stamps.mint_typed(wall, state.newest_stamp());
-    let was_unwritten = state.is_unwritten();
+    let dot = (minter.next_dot)();
+    let has_marks = format >= DataFormat::THIRD && change.head_stamps.is_none();
+    let marks = has_marks.then(|| ExpiryMarks::before_write(&state));
     state.begin_typed_write(rule, dot);
-    change.apply(&mut state, Minter { next_dot: mint, stamp, wall }).map_err(MintError::Type)?;
-    if format >= DataFormat::THIRD {
-        mark_initial_expiry(&mut state, change, dot, stamp, was_unwritten);
+    let for_edits = Minter { next_dot: &mut *minter.next_dot, ..minter };
+    change.apply(&mut state, for_edits).map_err(MintError::Type)?;
+    if let Some(marks) = marks {
+        marks.set(&mut state, change, dot, minter);
     }
     // The writer hasn't read the whole object, so it gets an empty context.
     Ok((state, dot, Context::default()))

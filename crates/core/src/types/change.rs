@@ -110,6 +110,8 @@ pub struct Minter<'a> {
     /// tombstone in between.
     pub stamp: Stamp,
     pub wall: WallTime,
+    /// Whether this node mints in place of a primary, and so may have only a part of the value.
+    pub is_fallback: bool,
 }
 
 impl Change {
@@ -264,6 +266,18 @@ impl Change {
         } else {
             has_disputed_sibling && head.value.is_none()
         }
+    }
+
+    /// Whether the change would remove an expired collection with a floor, although the client has asked for no delete.
+    pub fn removes_expired_collection(&self, state: &ObjectState, wall: WallTime) -> bool {
+        if !self.updates_head() || !state.has_collection_head() {
+            return false;
+        }
+        let head = Head::from_state(state);
+        let adds_value = |edit: &Edit| matches!(edit, Edit::Write(_, cell) if cell.is_value());
+        head.stored_container().is_some()
+            && head.has_expired(wall)
+            && self.edits.iter().any(adds_value)
     }
 
     /// Adds the edits for an update of a slot, or of the whole row.
@@ -456,7 +470,8 @@ pub fn without_expired(
 ) -> ObjectState {
     let (head, upto) = (Head::from_state(&state), state.newest_stamp());
     assert!(head.has_row_expired(&state, wall), "a round deletes only expired values");
-    let minter = Minter { next_dot: &mut mint, stamp: Stamp::mint(wall, [upto]).next(), wall };
+    let stamp = Stamp::mint(wall, [upto]).next();
+    let minter = Minter { next_dot: &mut mint, stamp, wall, is_fallback: false };
     Editor::new(&Change::default(), &mut state, minter).remove_expired(&head);
     state
 }

@@ -4,9 +4,10 @@
 
 mod codec;
 
-use super::expiry::{MAY_HAVE_MISSED_EXPIRY, SAW_EXPIRY, mark_initial_expiry, remove_overruled};
-use super::{Change, Edit, Head, Minter, Seen, TypeError, member_rank, rank_to_confirm};
-use crate::object::{Cell, ConflictRule, Container, Entry, Generation, ObjectKey, ObjectState};
+use super::{
+    Change, Edit, ExpiryMarks, Head, Minter, Seen, TypeError, member_rank, rank_to_confirm,
+};
+use crate::object::{Cell, ConflictRule, Container, Generation, ObjectKey, ObjectState};
 use crate::time::{Stamp, WallTime};
 use crate::version::Dot;
 
@@ -75,13 +76,15 @@ impl CommandMinter<'_> {
         if change.edits.is_empty() {
             return Ok(None);
         }
-        let next_dot = &mut || (self.next_dot)(index);
-        let dot = next_dot();
-        let was_unwritten = row.is_unwritten();
+        let dot = (self.next_dot)(index);
         row.begin_typed_write(self.rule, dot);
-        change.apply(row, Minter { next_dot, stamp: self.stamp, wall: self.wall })?;
-        mark_initial_expiry(row, change, dot, self.stamp, was_unwritten);
+        self.in_row(index, |minter| change.apply(row, minter))?;
         Ok(Some(dot))
+    }
+
+    fn in_row<T>(&mut self, index: usize, write: impl FnOnce(Minter<'_>) -> T) -> T {
+        let Self { stamp, wall, is_fallback, .. } = *self;
+        write(Minter { next_dot: &mut || (self.next_dot)(index), stamp, wall, is_fallback })
     }
 }
 
@@ -130,13 +133,10 @@ impl Command {
         assert_eq!(rows.len(), self.changes().count(), "each change has its row");
         let first_member = usize::from(self.head.is_some());
         let mut dots = Vec::with_capacity(rows.len());
-        let saw_expiry = self.head.as_ref().is_some_and(|change| keeps_expiry(change, &rows[0]));
+        let marks = self.head.as_ref().map(|_| ExpiryMarks::before_write(&rows[0]));
         if let Some(change) = &self.head {
             if self.basis == Basis::Unchecked && needs_check(change, &rows[0], minter.wall) {
                 return Err(TypeError::Unsure);
-            }
-            if !change.edits.is_empty() {
-                remove_overruled(&mut rows[0]);
             }
             dots.push(minter.apply(0, change, &mut rows[0])?);
             if change.inserted_container().is_some() {
@@ -155,27 +155,11 @@ impl Command {
             let dot = dots[0].expect("an insertion edits the head");
             rank_head(&mut rows[0], dot, container, rank, minter)?;
         }
-        let continues_value = self.head.as_ref().is_some_and(|head| !head.replaces_members());
-        if continues_value
-            && (saw_expiry || minter.is_fallback)
-            && let Some(dot) = dots[0]
-        {
-            let tie = if saw_expiry { SAW_EXPIRY } else { MAY_HAVE_MISSED_EXPIRY };
-            let heads = rows[0].fresh_entries(dot).filter(|new| matches!(new.cell, Cell::Head(_)));
-            heads.for_each(|head| head.tie = tie);
+        if let (Some(change), Some(marks), Some(&Some(dot))) = (&self.head, marks, dots.first()) {
+            minter.in_row(0, |minter| marks.set(&mut rows[0], change, dot, minter));
         }
         Ok(dots)
     }
-}
-
-/// Whether the collection has an expiry that the change keeps. The first insertion after a delete starts anew.
-fn keeps_expiry(change: &Change, row: &ObjectState) -> bool {
-    let is_set = |entry: &Entry| matches!(entry.cell, Cell::Expiry(Some(_)));
-    if !row.may_have_members() || !row.entries().iter().any(is_set) {
-        return false;
-    }
-    let head = Head::from_state(row);
-    head.expires_at.is_some() && !(head.is_deleted && change.inserted_container().is_some())
 }
 
 /// Whether the object has a value of another type than the change. If that is a collection, it may be empty.

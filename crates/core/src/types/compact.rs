@@ -89,6 +89,9 @@ pub fn compact_row(
             None => entries.iter().map(|entry| entry.since).min(),
         };
         let since = since.unwrap_or_default();
+        // The oldest run tells whether the counter began with an expiry.
+        let oldest = live_entries().map(|entry| (entry.since, entry.tie)).min();
+        let tie = oldest.map_or(0, |(_, tie)| tie);
         let dot = mint();
         let cell = Cell::Count(CounterStep {
             writer: Writer::Folded,
@@ -96,7 +99,7 @@ pub fn compact_row(
             sequence: 1,
             total,
         });
-        compacted.add_entry(Entry { dot, stamp, since, tie: 0, slot: slot.clone(), cell });
+        compacted.add_entry(Entry { dot, stamp, since, tie, slot: slot.clone(), cell });
     }
     compacted
 }

@@ -20,10 +20,6 @@ pub(crate) struct CounterBase<'a> {
 }
 
 impl CounterBase<'_> {
-    pub(super) const fn stamp(&self) -> Stamp {
-        self.sibling.stamp
-    }
-
     pub(super) fn includes(&self, sibling: &Sibling) -> bool {
         sibling.dot == self.sibling.dot
             || sibling.stamp <= self.origin && sibling.has_value_of(self.sibling)
@@ -122,7 +118,8 @@ mod tests {
             Dot { actor: ActorId::new(1), counter }
         };
         state.begin_typed_write(rule, next_dot());
-        let minter = Minter { next_dot: &mut next_dot, stamp: Stamp::at(wall), wall };
+        let minter =
+            Minter { next_dot: &mut next_dot, stamp: Stamp::at(wall), wall, is_fallback: false };
         change.apply(state, minter).expect("the change fits the type");
     }
 

@@ -1,59 +1,45 @@
 //! The expiry of a typed value, which is an entry in its head (safety rule 24).
 //!
-//! The newest entry wins, unless it is an *initial* one: an update found no value, and gave the new one an expiry. That
-//! update may have missed a value. For example, a cart is renewed for 30 days, and a client that is cut off from it adds an
-//! item, with the bucket's time to live of one day. So an initial expiry yields to any later one.
+//! Writers that can't see each other leave several *settings*, which are replayed in the order of their stamps. A renewal or
+//! a replacement overrides the earlier ones. An *initial* setting comes from an update that found no value, and may have
+//! missed one. For example, a cart is renewed for 30 days, and a client that is cut off from it adds an item, with the
+//! bucket's time to live of one day. So an initial setting never shortens a life.
 //!
-//! A permanent value may have no entry. It wins only where [`has_value_without_entry`] can recognise it.
+//! Most permanent values have no entry. Their setting is derived from the value entries that lack a [mark](marks).
 
-use std::cmp::Reverse;
+mod marks;
 
 use smallvec::SmallVec;
 
+pub(crate) use self::marks::ExpiryMarks;
+pub(super) use self::marks::is_initial;
 use super::counter_base::CounterBase;
+use super::head_rank;
 use super::row::{Head, Row};
-use super::{Change, Edit, head_rank};
 use crate::object::{Cell, Container, Entry, ObjectState};
 use crate::time::{Stamp, WallTime};
-use crate::version::Dot;
 
-/// The tie number of a head whose writer has seen the collection's expiry.
-pub(super) const SAW_EXPIRY: u32 = 1;
-/// The tie number of any other head that a fallback has minted. Its writer may have missed the expiry.
-pub(super) const MAY_HAVE_MISSED_EXPIRY: u32 = 2;
-/// The tie number of an initial expiry whose writer has seen earlier writes, such as a delete.
-const INITIAL: u32 = 1;
-/// The tie number of an initial expiry whose writer has seen no write at all.
-const INITIAL_IN_NEW_ROW: u32 = 2;
-
-/// Marks the expiry that `change` has just written with `stamp`, if it is an initial one. Needs the third data format.
-pub(crate) fn mark_initial_expiry(
-    row: &mut ObjectState,
-    change: &Change,
-    first_dot: Dot,
+/// One writer's choice of the expiry.
+#[derive(Clone, Copy)]
+pub(super) struct Setting<'a> {
+    /// `None` means never.
+    pub(super) expires_at: Option<WallTime>,
     stamp: Stamp,
-    was_unwritten: bool,
-) {
-    let is_replacement = matches!(change.edits.first(), Some(Edit::Clear(None) | Edit::Delete(_)));
-    if change.expires_at.is_none() || is_replacement {
-        return;
-    }
-    // A second entry is one that the writer has seen, and means to override.
-    if row.entries().iter().filter(|entry| is_expiry(entry)).count() > 1 {
-        return;
-    }
-    let mut fresh = row.fresh_entries(first_dot);
-    if let Some(entry) = fresh.find(|entry| is_expiry(entry) && entry.stamp == stamp) {
-        entry.tie = if was_unwritten { INITIAL_IN_NEW_ROW } else { INITIAL };
-    }
+    /// `None` for a counter's base, and for a value that was created without an entry.
+    entry: Option<&'a Entry>,
 }
 
-/// Removes the initial expiries that a permanent collection overrules. Only its head's entry shows that it is permanent, and
-/// the next command replaces that entry.
-pub(super) fn remove_overruled(row: &mut ObjectState) {
-    let is_initial = |entry: &Entry| is_expiry(entry) && entry.tie == INITIAL_IN_NEW_ROW;
-    if row.has_collection_head() && row.entries().iter().any(is_initial) && is_permanent(row) {
-        row.take_entries(is_initial);
+impl Setting<'_> {
+    /// The setting that holds if `next` is written after this one.
+    fn followed_by(self, next: Self) -> Self {
+        let next_wins = match (self.expires_at, next.expires_at) {
+            _ if next.entry.is_some_and(|entry| !is_initial(entry)) => true,
+            (None, _) => false,
+            (Some(old), Some(new)) => new > old,
+            // An update without an expiry keeps that of a value which is still alive.
+            (Some(old), None) => old <= next.stamp.wall(),
+        };
+        if next_wins { next } else { self }
     }
 }
 
@@ -63,76 +49,49 @@ pub(super) fn is_permanent(state: &ObjectState) -> bool {
     head.value.is_some() && head.expires_at.is_none()
 }
 
-/// When the row's value expires. `base` is the number from which it counts, if it is a counter.
-pub(super) fn of_value(
-    state: &ObjectState,
+/// The setting that holds for the row's value. `base` is the number from which it counts, if it is a counter.
+pub(super) fn of_value<'a>(
+    state: &'a ObjectState,
     row: &Row<'_>,
     container: Option<Container>,
     base: Option<CounterBase<'_>>,
-) -> Option<WallTime> {
-    let mut expiries: SmallVec<[_; 2]> = applicable(state, container)
-        .filter(|(entry, _)| !began_anew_after(state, row, entry.stamp))
-        .collect();
-    expiries.sort_unstable_by_key(|(entry, _)| Reverse((entry.stamp, entry.dot)));
-    let of_base = base.and_then(|base| base.expires_at);
-    let Some(&(_, mut expires_at)) = expiries.first() else { return of_base };
-    for &(entry, at) in &expiries {
-        expires_at = later(expires_at, at);
-        if entry.tie == 0 {
-            return expires_at;
-        }
+) -> Option<Setting<'a>> {
+    let mut settings: SmallVec<[_; 4]> =
+        stored(state, container).filter(|old| !began_anew_after(state, row, old.stamp)).collect();
+    if base.is_none() && !settings.is_empty() {
+        settings.extend(creations_without_entry(row));
     }
-    let stamps = expiries.iter().map(|(entry, _)| entry.stamp);
-    if expiries.iter().all(|(entry, _)| entry.tie == INITIAL_IN_NEW_ROW)
-        && has_value_without_entry(row, base, &stamps)
-    {
-        return later(expires_at, of_base);
-    }
-    expires_at
+    settings.sort_unstable_by_key(|setting| (setting.stamp, setting.entry.map(|entry| entry.dot)));
+    let of_base =
+        base.map(|base| Setting { expires_at: base.expires_at, stamp: base.origin, entry: None });
+    of_base.into_iter().chain(settings).reduce(Setting::followed_by)
 }
 
 /// The stamp and time of the newest expiry entry that applies to a counter.
 pub(super) fn newest_of_counter(state: &ObjectState) -> Option<(Stamp, Option<WallTime>)> {
-    let newest = applicable(state, None).max_by_key(|(entry, _)| (entry.stamp, entry.dot));
-    newest.map(|(entry, at)| (entry.stamp, at))
+    let order = |setting: &Setting<'_>| (setting.stamp, setting.entry.map(|entry| entry.dot));
+    stored(state, None).max_by_key(order).map(|newest| (newest.stamp, newest.expires_at))
 }
 
-const fn is_expiry(entry: &Entry) -> bool {
-    matches!(entry.cell, Cell::Expiry(_))
-}
-
-/// `None` means never.
-fn later(a: Option<WallTime>, b: Option<WallTime>) -> Option<WallTime> {
-    Some(a?.max(b?))
-}
-
-/// The expiry entries that apply to a value of this container type, with their times.
-fn applicable(
-    state: &ObjectState,
-    container: Option<Container>,
-) -> impl Iterator<Item = (&Entry, Option<WallTime>)> {
+/// The expiry entries that apply to a value of this container type.
+fn stored(state: &ObjectState, container: Option<Container>) -> impl Iterator<Item = Setting<'_>> {
     let scopes = [Some(Stamp::default()), container.map(head_rank::expiry_scope)];
     state.entries().iter().filter_map(move |entry| match entry.cell {
-        Cell::Expiry(at) if scopes.contains(&Some(entry.since)) => Some((entry, at)),
+        Cell::Expiry(expires_at) if scopes.contains(&Some(entry.since)) => {
+            Some(Setting { expires_at, stamp: entry.stamp, entry: Some(entry) })
+        }
         _ => None,
     })
 }
 
-/// Whether a part of the value was created without an expiry entry, by none of the updates with these stamps.
-fn has_value_without_entry(
-    row: &Row<'_>,
-    base: Option<CounterBase<'_>>,
-    creations: &(impl Iterator<Item = Stamp> + Clone),
-) -> bool {
-    let is_older = |stamp: Stamp| creations.clone().all(|creation| stamp < creation);
-    let has_no_entry = |entry: &Entry| match entry.cell {
-        Cell::Head(_) => {
-            entry.tie == 0 && creations.clone().all(|creation| entry.stamp != creation)
-        }
-        Cell::Count(_) => is_older(entry.since),
-        _ => false,
-    };
-    base.is_some_and(|base| is_older(base.stamp())) || row.live_entries().any(has_no_entry)
+/// The settings of the writers that took the value for permanent. A collection doesn't record when it began, so it counts
+/// as older than any expiry.
+fn creations_without_entry<'a>(row: &Row<'_>) -> impl Iterator<Item = Setting<'a>> {
+    row.live_entries().filter(|entry| marks::is_missing(entry)).map(|entry| Setting {
+        expires_at: None,
+        stamp: if entry.cell.records_origin() { entry.since } else { Stamp::default() },
+        entry: None,
+    })
 }
 
 /// Whether a delete has left the expiry with this stamp, and the value began after that delete. Its writer would have
@@ -145,11 +104,23 @@ fn began_anew_after(state: &ObjectState, row: &Row<'_>, expiry: Stamp) -> bool {
             Cell::Cleared { .. } => !is_head && mark.slot.is_none(),
             _ => false,
         });
-        let began_at = if matches!(entry.cell, Cell::Count(_)) { entry.since } else { entry.stamp };
         let deleted_at = deletes.map(|mark| mark.stamp).max();
-        deleted_at.is_some_and(|deleted_at| expiry < deleted_at && deleted_at <= began_at)
-            && !(is_head && entry.tie == SAW_EXPIRY)
+        deleted_at.is_some_and(|at| expiry < at && Some(at) <= began_by(state, entry))
     };
     let mut live = row.live_entries().peekable();
     live.peek().is_some() && live.all(began_after_delete)
 }
+
+/// A stamp at which the entry's value existed, as early as the row can tell.
+fn began_by(state: &ObjectState, entry: &Entry) -> Option<Stamp> {
+    if entry.cell.records_origin() {
+        Some(entry.since)
+    } else if marks::is_present(entry) {
+        marks::named_expiry(state, entry).map(|expiry| expiry.stamp)
+    } else {
+        Some(entry.stamp)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use super::Head;
+use super::expiry::is_initial;
 use super::row::Row;
 use crate::object::{Cell, ConflictRule, Container, Entry, ObjectState, Sibling, Writer};
 use crate::time::Stamp;
@@ -37,7 +38,9 @@ pub fn was_emptied(head: &ObjectState, container: Container) -> bool {
     let expiries = head.entries().iter().filter(|entry| matches!(entry.cell, Cell::Expiry(_)));
     let newest = expiries.max_by_key(|entry| (entry.stamp, entry.dot));
     newest.is_some_and(|entry| {
-        entry.cell == Cell::Expiry(None) && entry.since == expiry_scope(container)
+        entry.cell == Cell::Expiry(None)
+            && entry.since == expiry_scope(container)
+            && !is_initial(entry)
     })
 }
 
@@ -117,7 +120,8 @@ mod tests {
             Dot { actor: ActorId::new(1), counter }
         };
         head.begin_typed_write(RULE, next_dot());
-        let minter = Minter { next_dot: &mut next_dot, stamp, wall: stamp.wall() };
+        let minter =
+            Minter { next_dot: &mut next_dot, stamp, wall: stamp.wall(), is_fallback: false };
         change.apply(head, minter).expect("the change fits the type");
     }
 

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::counter_base::counter_base;
-use super::{Document, expiry, head_rank};
+use super::expiry::{self, Setting};
+use super::{Document, head_rank};
 use crate::object::context::Context;
 use crate::object::{
     Amount, Cell, ConflictRule, Container, Content, CounterStep, Entry, ObjectState, Sibling,
@@ -228,20 +229,23 @@ pub struct Head {
 
 impl Head {
     pub fn from_state(state: &ObjectState) -> Self {
+        Self::with_expiry(state).0
+    }
+
+    /// The head, and the setting from which it has its expiry.
+    pub(super) fn with_expiry(state: &ObjectState) -> (Self, Option<Setting<'_>>) {
         if state.entries().is_empty() {
-            return Self {
-                floor: state.overwritten_up_to().unwrap_or_default(),
-                ..Self::default()
-            };
+            let floor = state.overwritten_up_to().unwrap_or_default();
+            return (Self { floor, ..Self::default() }, None);
         }
         let (row, base) = (Row::new(state, None), counter_base(state));
         let value = row.value(base.map(|base| base.amount));
         let container = value.as_ref().and_then(|value| value.kind().container());
         let base = base.filter(|_| matches!(value, Some(Document::Counter(_))));
-        let expires_at =
-            value.as_ref().and_then(|_| expiry::of_value(state, &row, container, base));
+        let setting = value.as_ref().and_then(|_| expiry::of_value(state, &row, container, base));
+        let expires_at = setting.and_then(|setting| setting.expires_at);
         let is_deleted = container.is_some() && row.deleted_type().is_some();
-        Self { value, expires_at, floor: row.head_floor(), is_deleted }
+        (Self { value, expires_at, floor: row.head_floor(), is_deleted }, setting)
     }
 
     /// The [`Self::floor`] alone, which is cheaper than the value.

@@ -46,7 +46,8 @@ impl Replicas {
         };
         let stamp = Stamp::mint(self.wall, [row.newest_stamp()]).next();
         row.begin_typed_write(ConflictRule::Siblings, next_dot());
-        change.apply(&mut row, Minter { next_dot: &mut next_dot, stamp, wall: self.wall })?;
+        let minter = Minter { next_dot: &mut next_dot, stamp, wall: self.wall, is_fallback: false };
+        change.apply(&mut row, minter)?;
         self.rows[replica] = row;
         Ok(())
     }

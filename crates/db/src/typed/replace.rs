@@ -19,7 +19,7 @@ use stator_core::protocol::snapshot::MemberQuery;
 use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
 use stator_core::time::WallTime;
 use stator_core::types::{
-    Change, Deletion, Document, Edit, Head, Removal, RemovalPlan, Seen, TypeError, Update,
+    Change, Command, Deletion, Document, Edit, Head, Removal, RemovalPlan, Seen, TypeError, Update,
 };
 
 use super::command::{self, CommandWriter, fits_one_command};
@@ -66,14 +66,13 @@ pub(crate) async fn replace_seen(
     }
 }
 
-/// Removes exactly the entries that a rename has copied. It never fails as a stale read, since a second copy
-/// would replace what others have written to the target meanwhile.
-pub(crate) async fn remove_copied(
+/// Sends the command of a [`Removal`] that follows another write. It never fails as a stale read: for example, a rename
+/// would then copy again, and replace what others have written to the target meanwhile.
+pub(crate) async fn finish_with_removal(
     db: &Db<'_>,
     key: &ObjectKey,
-    removal: Removal,
+    mut command: Command,
 ) -> Result<(), Error> {
-    let mut command = removal.into_command();
     let mut result = command::send(db, key, None, command.clone()).await;
     if result.as_ref().is_err_and(Error::is_stale_read) {
         // The edits name what they remove, so any newer head will do.

@@ -24,7 +24,7 @@ use stator_core::protocol::request::{
 use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
 use stator_core::time::{Stamp, WallTime};
 use stator_core::types::{
-    Basis, Change, Command, Document, Edit, Head, Kind, Score, Seen, TypeError, Update,
+    Basis, Change, Command, Document, Edit, Head, Kind, Removal, Score, Seen, TypeError, Update,
     check_tallies, member_value, was_confirmed, was_emptied,
 };
 
@@ -331,10 +331,9 @@ impl<'a> Updater<'a> {
             && object.head.expires_at.is_some()
             && object.is_empty_collection().await.map_err(Error::after_write)?
         {
-            // The collection is now empty, so reset its expiry: members added later belong to a new object.
-            match self.reset_expiry(&object).await {
+            match self.end_expiry(&object).await {
                 // It may have expired or been deleted meanwhile.
-                Ok(_)
+                Ok(())
                 | Err(Error::NotFound | Error::Request(RequestError::Type(TypeError::Unsure))) => {}
                 Err(error) => return Err(error.after_write()),
             }
@@ -389,6 +388,22 @@ impl<'a> Updater<'a> {
             score.is_some_and(|score| bounds.contains(&score)).then_some(Edit::Clear(None))
         };
         Change { edits: edit.into_iter().collect(), ..Change::default() }
+    }
+
+    /// Ends the expiry of an emptied collection, since members that are added later belong to a new one. Where it can, it
+    /// marks the collection as deleted, so that a concurrent insertion keeps the expiry.
+    async fn end_expiry(&self, object: &TypedObject<'_>) -> Result<(), Error> {
+        let is_exact =
+            self.db.has_commands() && object.was_read_from_primaries() && !object.has_plain_value();
+        let removal = Removal::new(object.reply.seen(), self.db.now()).filter(|_| is_exact);
+        match removal {
+            Some(_) if object.head.is_deleted => Ok(()),
+            Some(removal) => {
+                let command = Command { is_delete: false, ..removal.into_command() };
+                replace::finish_with_removal(self.db, self.key, command).await
+            }
+            None => self.reset_expiry(object).await.map(drop),
+        }
     }
 
     /// Removes the expiry of an emptied collection, unless it was written since `object` was read. A refill sets its own,

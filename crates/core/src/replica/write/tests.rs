@@ -30,6 +30,7 @@ impl LwwReplica {
             is_read_stale: false,
             max_sibling_bytes: MAX_SIBLING_BYTES,
             format: DataFormat::CURRENT,
+            is_fallback: false,
             undisputed_time: None,
         };
         self.counter += 1;

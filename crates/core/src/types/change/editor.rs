@@ -106,6 +106,11 @@ impl<'a, 'm> Editor<'a, 'm> {
         if has_expired && is_last_write_wins && self.change.keeps_rank && head.value.is_none() {
             // A tombstone would tie with a renewal that the read missed, so it waits for the confirmation.
             self.clear_entries(None);
+        } else if has_expired && self.minter.is_fallback && head.stored_container().is_none() {
+            // The primaries may have a folded sum with a longer life, which the marker's stamp would delete.
+            let seen = std::mem::take(&mut self.upto);
+            self.remove_expired(&head);
+            self.upto = seen;
         } else if has_expired {
             self.remove_expired(&head);
         } else if head.is_deleted
@@ -330,7 +335,10 @@ impl<'a, 'm> Editor<'a, 'm> {
                 let previous = self.state.take_entries(|entry| {
                     is_in_slot(entry) && kind_of(&entry.cell) == Some(requested)
                 });
-                if self.change.keeps_rank {
+                if is_head && cell.records_origin() {
+                    since =
+                        previous.iter().map(|old| old.since).fold(self.minter.stamp, Stamp::min);
+                } else if self.change.keeps_rank {
                     since = previous.iter().map(head_rank::of).fold(head_rank::LOWEST, Stamp::max);
                     // The first head of a new collection stays until the confirmation, whose floor must spare its members.
                     let first = previous.into_iter().min_by_key(|entry| entry.stamp);

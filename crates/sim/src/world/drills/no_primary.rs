@@ -1,8 +1,8 @@
 //! The side of a split that has none of a key's primaries. It sees only its own writes to that key (rule 24).
 
-use stator_core::object::{Metadata, ObjectKey, Value};
+use stator_core::object::{Metadata, ObjectKey, Sketch, Value};
 use stator_core::types::{Document, Kind, Tally, Update};
-use stator_db::{Error, Expiry, Mutation};
+use stator_db::{Error, Expiry, Mutation, json};
 
 use super::regions::run_regions;
 use super::{Drill, add, key, run_drill};
@@ -15,7 +15,17 @@ enum Addition {
     Increment,
     /// An increment with an id, which is not written as a command.
     Tally,
+    Maximum,
+    Distinct,
 }
+
+const ADDITIONS: [Addition; 5] = [
+    Addition::Insertion,
+    Addition::Increment,
+    Addition::Tally,
+    Addition::Maximum,
+    Addition::Distinct,
+];
 
 impl Addition {
     /// Each `number` gives another member or id.
@@ -27,6 +37,8 @@ impl Addition {
                 let since = drill.in_seconds(0);
                 Update::Tally(Tally { writer: number, sequence: 1, total: 1.into(), since })
             }
+            Self::Maximum => Update::Max(number.cast_signed()),
+            Self::Distinct => Update::Observe(Sketch::of([number.to_string()])),
         }
     }
 
@@ -36,6 +48,8 @@ impl Addition {
         match self {
             Self::Insertion => serde_json::json!(members).to_string(),
             Self::Increment | Self::Tally => count.to_string(),
+            Self::Maximum => json::write(&Document::Max(count.cast_signed())),
+            Self::Distinct => json::write(&Document::Distinct(Sketch::of(members))),
         }
     }
 }
@@ -44,7 +58,7 @@ impl Addition {
 fn keys_for<C: Copy>(cases: &[C]) -> Vec<(ObjectKey, Addition, C)> {
     let mut keys = Vec::new();
     for bucket in BUCKETS {
-        for addition in [Addition::Insertion, Addition::Increment, Addition::Tally] {
+        for addition in ADDITIONS {
             for (index, &case) in cases.iter().enumerate() {
                 keys.push((key(bucket, format!("{addition:?} {index}")), addition, case));
             }
@@ -171,15 +185,107 @@ fn new_value_keeps_its_expiry_unless_another_is_alive() {
         cut_off(drill, side);
         let short = Expiry::At(drill.in_seconds(70));
         for (name, addition, _) in &keys {
-            drill.update(side[0], name, addition.update(drill, 1), short);
+            for (number, node) in [(1, side[0]), (2, side[1])] {
+                drill.update(node, name, addition.update(drill, number), short);
+            }
         }
         drill.wait(50);
         for (name, addition, _) in &keys {
-            assert_eq!(drill.get(primary, name), Ok(addition.expected(1)), "{name}");
+            assert_eq!(drill.get(primary, name), Ok(addition.expected(2)), "{name}");
         }
         drill.wait(40);
         for (name, _, lifetime) in &keys {
             assert_eq!(drill.get(primary, name).as_deref(), Ok(""), "{name}, {lifetime:?}");
+        }
+    });
+}
+
+#[test]
+fn addition_to_an_expired_part_does_not_end_an_unseen_counter() {
+    run_on_five(|drill, primary, side| {
+        let mut keys = keys_for(&LIFETIMES);
+        keys.retain(|(_, addition, _)| !matches!(addition, Addition::Insertion));
+        for (name, addition, lifetime) in &keys {
+            create(drill, primary, name, addition.update(drill, 1), *lifetime);
+        }
+        cut_off(drill, side);
+        for (number, seconds) in [(9, 2), (2, 70)] {
+            for (name, addition, _) in &keys {
+                let expiry = Expiry::At(drill.in_seconds(seconds));
+                drill.update(side[0], name, addition.update(drill, number), expiry);
+            }
+            drill.wait(4);
+        }
+        drill.wait(90);
+        for (name, addition, lifetime) in &keys {
+            assert_eq!(drill.get(primary, name), Ok(addition.expected(2)), "{name}, {lifetime:?}");
+        }
+    });
+}
+
+#[test]
+fn value_without_an_expiry_outlives_a_later_one_of_the_primaries() {
+    run_on_five(|drill, primary, side| {
+        let keys = keys_for(&[()]);
+        cut_off(drill, side);
+        for (name, addition, ()) in &keys {
+            drill.update(side[0], name, addition.update(drill, 1), Expiry::Never);
+        }
+        drill.wait(1);
+        let short = Expiry::At(drill.in_seconds(70));
+        for (name, addition, ()) in &keys {
+            drill.update(primary, name, addition.update(drill, 2), short);
+        }
+        drill.wait(90);
+        for (name, addition, ()) in &keys {
+            assert_eq!(drill.get(primary, name), Ok(addition.expected(2)), "{name}");
+        }
+    });
+}
+
+#[test]
+fn addition_after_a_delete_does_not_end_an_unseen_value() {
+    run_regions(&[3, 3], |drill| {
+        let keys = keys_for(&[()]);
+        for (name, addition, ()) in &keys {
+            drill.update(0, name, addition.update(drill, 9), Expiry::Never);
+            assert_eq!(drill.write(0, name, Mutation::Delete), Ok(()));
+        }
+        drill.wait(2);
+        drill.split(&[3, 4, 5], 20);
+        let short = Expiry::At(drill.in_seconds(70));
+        for (number, node, expiry) in [(1, 0, Expiry::Never), (2, 3, short)] {
+            for (name, addition, ()) in &keys {
+                drill.update(node, name, addition.update(drill, number), expiry);
+            }
+            drill.wait(1);
+        }
+        drill.wait(90);
+        for (name, addition, ()) in &keys {
+            assert_eq!(drill.get(0, name), Ok(addition.expected(2)), "{name}");
+        }
+    });
+}
+
+#[test]
+fn insertion_beside_the_last_removal_keeps_the_expiry() {
+    run_regions(&[3, 3], |drill| {
+        let keys = BUCKETS.map(|bucket| key(bucket, "cart"));
+        let expiry = Expiry::At(drill.in_seconds(100));
+        for name in &keys {
+            drill.update(0, name, Addition::Insertion.update(drill, 9), expiry);
+        }
+        drill.wait(2);
+        drill.split(&[3, 4, 5], 20);
+        for name in &keys {
+            drill.update(0, name, Update::Members([("9".into(), false)].into()), Expiry::Never);
+            drill.update(3, name, Addition::Insertion.update(drill, 1), Expiry::Never);
+        }
+        for (seconds, expected) in [(70, r#"["1"]"#), (40, "")] {
+            drill.wait(seconds);
+            for name in &keys {
+                assert_eq!(drill.get(0, name).as_deref(), Ok(expected), "{name}");
+            }
         }
     });
 }
@@ -260,6 +366,26 @@ fn unseen_member_is_neither_missing_nor_removed() {
             let removal = Mutation::Update(member("old", false), Expiry::Never);
             assert_unavailable(&drill.write(side[0], name, removal));
         }
+    });
+}
+
+#[test]
+fn part_of_a_counter_is_neither_taken_nor_copied() {
+    run_on_five(|drill, primary, side| {
+        let [source, target] = ["source", "target"].map(|name| key("redis.0", name));
+        drill.update(primary, &source, add(5), Expiry::Never);
+        cut_off(drill, side);
+        drill.update(side[0], &source, add(1), Expiry::Never);
+        let [from, to] = [source.clone(), target.clone()];
+        let results = drill.call(side[0], async move |db| {
+            let mut part = db.find(&from).await.expect("the fallbacks respond");
+            let copied = db.copy(&from, &mut part, to).await.map(drop);
+            [copied, db.remove_observed(from, part).await]
+        });
+        results.iter().for_each(assert_unavailable);
+        drill.wait(60);
+        assert_eq!(drill.get(primary, &source).as_deref(), Ok("6"));
+        assert_eq!(drill.get(primary, &target).as_deref(), Ok(""));
     });
 }
 
