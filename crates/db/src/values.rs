@@ -44,6 +44,12 @@ impl Lookup {
         self.value.as_ref()?.metadata.expires_at
     }
 
+    /// Fails if this may be only the fallbacks' part of a typed value.
+    pub fn require_whole(&self) -> Result<(), Error> {
+        let Seen::Typed(head) = &self.seen else { return Ok(()) };
+        Ok(head.require_primary()?)
+    }
+
     /// Whether this is a typed object that merges concurrent updates.
     pub const fn is_mergeable(&self) -> bool {
         matches!(self.seen, Seen::Typed(_))
@@ -174,6 +180,7 @@ impl Db<'_> {
 
     /// Deletes the value that was read or copied as `current`. A later write survives.
     pub async fn remove_observed(&self, key: ObjectKey, current: Lookup) -> Result<(), Error> {
+        current.require_whole()?;
         if let Some(removal) = current.copied {
             return Box::pin(typed::finish_with_removal(self, &key, removal.into_command())).await;
         }
@@ -188,7 +195,6 @@ impl Db<'_> {
                 .await
                 .map(drop),
             Seen::Typed(head) if self.node.view().all_support(Feature::ConditionalRemovals) => {
-                head.require_primary()?;
                 typed::put(self, key, types::Change::delete_seen(head.seen())).await.map(drop)
             }
             Seen::Typed(_) => self.delete(key, None).await.map(drop),
@@ -271,13 +277,13 @@ impl Db<'_> {
         to: ObjectKey,
     ) -> Result<bool, Error> {
         let Some(value) = source.value.clone() else { return Ok(false) };
+        source.require_whole()?;
         match &source.seen {
             Seen::Strong(_) => drop(self.write_if(&to, Condition::None, Change::Put(value)).await?),
             Seen::Missing | Seen::Plain(_) => {
                 self.put_row(to, None, NewValue::Value(value), Precedence::Newest).await?;
             }
             Seen::Typed(head) => {
-                head.require_primary()?;
                 let mut object = TypedObject::new(self, from, (**head).clone());
                 // Members are listed under the newest head. A counter must be copied as it was seen, since a rename
                 // leaves later increments behind.

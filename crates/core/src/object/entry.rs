@@ -19,6 +19,7 @@ use crate::version::Dot;
 const TIE_TAG: u8 = 2;
 /// The number of the first [`Cell::Deleted`]; there is one for each container.
 const DELETED_TAG: u8 = 14;
+const CREATED_TAG: u8 = 17;
 
 /// A position within a row: `None` for the row's own value, or the name of a member of a nested set or map.
 pub type Slot = Option<Bytes>;
@@ -54,7 +55,9 @@ pub enum Cell {
     /// A collection of this type was deleted member by member. Any member that the delete had not read is still
     /// there, unless the row has another value. Needs the third data format.
     Deleted(Container),
-    /// When the object expires. If there are several expiry entries, the newest wins.
+    /// A fallback found no value at this time, and created one. The primaries may have an older one. Needs the third data format.
+    Created(WallTime),
+    /// When the object expires.
     Expiry(Option<WallTime>),
     /// A delete marker.
     Cleared {
@@ -89,7 +92,10 @@ pub enum Writer {
 impl Cell {
     /// Whether the cell is part of a value, rather than an expiry or a delete marker.
     pub const fn is_value(&self) -> bool {
-        !matches!(self, Self::Expiry(_) | Self::Cleared { .. } | Self::Deleted(_))
+        !matches!(
+            self,
+            Self::Expiry(_) | Self::Created(_) | Self::Cleared { .. } | Self::Deleted(_)
+        )
     }
 
     /// Whether a delete has left this cell, with or without a floor.
@@ -149,6 +155,10 @@ impl Cell {
             Self::Head(Container::Map) => out.put_u8(9),
             Self::Head(Container::Sorted) => out.put_u8(13),
             Self::Deleted(container) => out.put_u8(DELETED_TAG + *container as u8),
+            Self::Created(at) => {
+                out.put_u8(CREATED_TAG);
+                put_number(out, at.as_millis());
+            }
             Self::Expiry(None) => out.put_u8(10),
             Self::Expiry(Some(at)) => {
                 out.put_u8(11);
@@ -190,6 +200,7 @@ impl Cell {
                 Self::Cleared { up_to, steps: steps.collect::<Result<_, DecodeError>>()? }
             }
             13 => Self::Head(Container::Sorted),
+            CREATED_TAG => Self::Created(WallTime::from_millis(reader.number()?)),
             tag => match Container::ALL.get(usize::from(tag - DELETED_TAG)) {
                 Some(container) => Self::Deleted(*container),
                 None => return Err(DecodeError::NotCanonical("an unknown kind of entry")),

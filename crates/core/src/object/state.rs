@@ -167,7 +167,9 @@ impl ObjectState {
 
     /// Whether releases before 0.4.0 can't decode this state.
     pub fn needs_third_format(&self) -> bool {
-        let is_new = |entry: &Entry| entry.tie != 0 || matches!(entry.cell, Cell::Deleted(_));
+        let is_new = |entry: &Entry| {
+            entry.tie != 0 || matches!(entry.cell, Cell::Deleted(_) | Cell::Created(_))
+        };
         self.newest_renewal().is_some() || self.entries.iter().any(is_new)
     }
 

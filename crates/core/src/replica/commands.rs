@@ -147,7 +147,7 @@ impl CommandWrites<'_> {
             rule: self.rule,
             stamp,
             wall: self.wall,
-            is_fallback: self.is_fallback,
+            fallback_time: self.is_fallback.then(|| self.undisputed_time.unwrap_or(self.wall)),
         };
         let mut after = before.clone();
         let dots = command.apply(&mut after, &mut minter).map_err(MintError::Type)?;

@@ -166,7 +166,10 @@ impl Write<'_> {
                 check_expired(&change, &state, wall, self.undisputed_time, self.is_fallback)?;
                 let stamp = stamps.mint_typed(wall, state.newest_stamp());
                 let minter = Minter { next_dot: mint, stamp, wall, is_fallback: self.is_fallback };
-                return apply_typed(&change, self.rule, self.format, state, minter);
+                let fallback_time = self.is_fallback.then(|| self.undisputed_time.unwrap_or(wall));
+                let has_marks = self.format >= DataFormat::THIRD && change.head_stamps.is_none();
+                let marks = has_marks.then(|| ExpiryMarks::before_write(&state, fallback_time));
+                return apply_typed(&change, self.rule, marks, state, minter);
             }
         };
         if self.rule == ConflictRule::Siblings && self.context == Context::default() {
@@ -259,13 +262,11 @@ pub(super) fn check_expired(
 fn apply_typed(
     change: &Change,
     rule: ConflictRule,
-    format: DataFormat,
+    marks: Option<ExpiryMarks>,
     mut state: ObjectState,
     minter: Minter<'_>,
 ) -> Result<(ObjectState, Dot, Context), MintError> {
     let dot = (minter.next_dot)();
-    let has_marks = format >= DataFormat::THIRD && change.head_stamps.is_none();
-    let marks = has_marks.then(|| ExpiryMarks::before_write(&state));
     state.begin_typed_write(rule, dot);
     let for_edits = Minter { next_dot: &mut *minter.next_dot, ..minter };
     change.apply(&mut state, for_edits).map_err(MintError::Type)?;

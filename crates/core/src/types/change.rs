@@ -375,6 +375,10 @@ impl Change {
     pub fn apply(&self, state: &mut ObjectState, minter: Minter<'_>) -> Result<(), TypeError> {
         self.check()?;
         let wall = minter.wall;
+        if self.head_stamps.is_none() && !self.edits.is_empty() && may_need_settling(state) {
+            let minter = Minter { next_dot: &mut *minter.next_dot, ..minter };
+            Editor::new(self, state, minter).settle_creations();
+        }
         let old_size = size(state, wall);
         // If a late update finds entries written after a delete, it is ordered after that delete too.
         let since_stamps = state.entries().iter().map(|entry| entry.since);
@@ -474,6 +478,13 @@ pub fn without_expired(
     let minter = Minter { next_dot: &mut mint, stamp, wall, is_fallback: false };
     Editor::new(&Change::default(), &mut state, minter).remove_expired(&head);
     state
+}
+
+/// A cheap check for [`Editor::settle_creations`]. The sibling may be a counter's base.
+fn may_need_settling(state: &ObjectState) -> bool {
+    let has_sibling = !state.siblings().is_empty();
+    let mut cells = state.entries().iter().map(|entry| &entry.cell);
+    cells.any(|cell| has_sibling || matches!(cell, Cell::Created(_) | Cell::Expiry(Some(_))))
 }
 
 /// The number of members of a row's nested set or map.

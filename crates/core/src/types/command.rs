@@ -61,8 +61,8 @@ pub struct CommandMinter<'a> {
     /// Like [`Minter::stamp`], for all rows.
     pub stamp: Stamp,
     pub wall: WallTime,
-    /// Whether this node mints in place of a primary.
-    pub is_fallback: bool,
+    /// Set if this node mints in place of a primary: the latest time that no clock disputes.
+    pub fallback_time: Option<WallTime>,
 }
 
 impl CommandMinter<'_> {
@@ -83,7 +83,8 @@ impl CommandMinter<'_> {
     }
 
     fn in_row<T>(&mut self, index: usize, write: impl FnOnce(Minter<'_>) -> T) -> T {
-        let Self { stamp, wall, is_fallback, .. } = *self;
+        let Self { stamp, wall, .. } = *self;
+        let is_fallback = self.fallback_time.is_some();
         write(Minter { next_dot: &mut || (self.next_dot)(index), stamp, wall, is_fallback })
     }
 }
@@ -133,7 +134,8 @@ impl Command {
         assert_eq!(rows.len(), self.changes().count(), "each change has its row");
         let first_member = usize::from(self.head.is_some());
         let mut dots = Vec::with_capacity(rows.len());
-        let marks = self.head.as_ref().map(|_| ExpiryMarks::before_write(&rows[0]));
+        let marks =
+            self.head.as_ref().map(|_| ExpiryMarks::before_write(&rows[0], minter.fallback_time));
         if let Some(change) = &self.head {
             if self.basis == Basis::Unchecked && needs_check(change, &rows[0], minter.wall) {
                 return Err(TypeError::Unsure);

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::expiry::is_overruled;
 use super::row::Row;
 use super::{DEDUP_RETENTION, runs};
 use crate::identity::ActorId;
@@ -53,6 +54,10 @@ pub fn compact_row(
     mut mint: impl FnMut() -> Dot,
 ) -> Option<ObjectState> {
     let row = Row::new(state, floor);
+    // A sum has one origin, so the next write must first decide which of these values counts.
+    if row.predecessor().is_some() || is_overruled(state) {
+        return None;
+    }
     let mut ended_by_slot: BTreeMap<&Slot, Vec<&Entry>> = BTreeMap::new();
     let mut active_runs = BTreeSet::new();
     let steps = || {

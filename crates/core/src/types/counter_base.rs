@@ -4,7 +4,7 @@
 //! increment's own stamp. Older releases record none.
 
 use super::Document;
-use super::expiry::newest_of_counter;
+use super::expiry::{Predecessor, newest_of_counter};
 use super::row::Head;
 use crate::object::{Amount, Cell, ConflictRule, Content, Entry, ObjectState, Sibling};
 use crate::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
@@ -58,18 +58,39 @@ impl CounterExpiry {
 
 /// The earliest origin of the row's runs, or `None` if it has none.
 pub(super) fn origin(state: &ObjectState) -> Option<Stamp> {
-    let runs = state.entries().iter().filter(|entry| matches!(entry.cell, Cell::Count(_)));
+    origin_after(state, None)
+}
+
+fn origin_after(state: &ObjectState, predecessor: Option<&Predecessor>) -> Option<Stamp> {
+    let runs =
+        current_entries(state, predecessor).filter(|entry| matches!(entry.cell, Cell::Count(_)));
     runs.map(|entry| entry.since).min()
+}
+
+fn current_entries<'a>(
+    state: &'a ObjectState,
+    predecessor: Option<&Predecessor>,
+) -> impl Iterator<Item = &'a Entry> {
+    state.entries().iter().filter(move |entry| !predecessor.is_some_and(|old| old.has_entry(entry)))
 }
 
 /// The number that a counter starts from, or would start from. If its origin is no longer there, that is the oldest
 /// sibling, so that the total doesn't drop when a new one appears.
 pub(crate) fn counter_base(state: &ObjectState) -> Option<CounterBase<'_>> {
-    if state.entries().iter().any(|entry| matches!(entry.cell, Cell::Register(_))) {
+    if state.siblings().is_empty() {
         return None;
     }
-    let values = || state.siblings().iter().filter(|sibling| sibling.content != Content::Tombstone);
-    let (sibling, origin) = if let Some(origin) = origin(state) {
+    let predecessor = Predecessor::find(state);
+    let predecessor = predecessor.as_ref();
+    if current_entries(state, predecessor).any(|entry| matches!(entry.cell, Cell::Register(_))) {
+        return None;
+    }
+    let is_current = |sibling: &&Sibling| {
+        sibling.content != Content::Tombstone
+            && !predecessor.is_some_and(|old| old.has_sibling(sibling))
+    };
+    let values = || state.siblings().iter().filter(is_current);
+    let (sibling, origin) = if let Some(origin) = origin_after(state, predecessor) {
         let candidates = values().filter(|sibling| {
             !has_expired_before(sibling, origin) && !is_after_expiry(state, sibling)
         });

@@ -8,16 +8,18 @@
 //! Most permanent values have no entry. Their setting is derived from the value entries that lack a [mark](marks).
 
 mod marks;
+mod predecessor;
 
 use smallvec::SmallVec;
 
 pub(crate) use self::marks::ExpiryMarks;
 pub(super) use self::marks::is_initial;
-use super::counter_base::CounterBase;
+pub(super) use self::predecessor::Predecessor;
+use super::counter_base::{CounterBase, counter_base};
 use super::head_rank;
 use super::row::{Head, Row};
 use crate::object::{Cell, Container, Entry, ObjectState};
-use crate::time::{Stamp, WallTime};
+use crate::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
 
 /// One writer's choice of the expiry.
 #[derive(Clone, Copy)]
@@ -49,6 +51,21 @@ pub(super) fn is_permanent(state: &ObjectState) -> bool {
     head.value.is_some() && head.expires_at.is_none()
 }
 
+/// Whether a counter is permanent only because a writer without an expiry has overruled another. The evidence is an origin,
+/// which a write or a fold may lose, so the result must be recorded first.
+pub(super) fn is_overruled(state: &ObjectState) -> bool {
+    let is_unmarked = |entry: &Entry| entry.cell.records_origin() && marks::is_missing(entry);
+    let is_set = |entry: &Entry| matches!(entry.cell, Cell::Expiry(Some(_)));
+    let is_derived = |setting: Setting<'_>| setting.entry.is_none() && setting.expires_at.is_none();
+    state.entries().iter().any(is_unmarked)
+        && (state.entries().iter().any(is_set) || has_expiring_base(state))
+        && Head::with_expiry(state).1.is_some_and(is_derived)
+}
+
+pub(super) fn has_expiring_base(state: &ObjectState) -> bool {
+    counter_base(state).is_some_and(|base| base.expires_at.is_some())
+}
+
 /// The setting that holds for the row's value. `base` is the number from which it counts, if it is a counter.
 pub(super) fn of_value<'a>(
     state: &'a ObjectState,
@@ -56,27 +73,37 @@ pub(super) fn of_value<'a>(
     container: Option<Container>,
     base: Option<CounterBase<'_>>,
 ) -> Option<Setting<'a>> {
-    let mut settings: SmallVec<[_; 4]> =
-        stored(state, container).filter(|old| !began_anew_after(state, row, old.stamp)).collect();
-    if base.is_none() && !settings.is_empty() {
-        settings.extend(creations_without_entry(row));
-    }
-    settings.sort_unstable_by_key(|setting| (setting.stamp, setting.entry.map(|entry| entry.dot)));
     let of_base =
         base.map(|base| Setting { expires_at: base.expires_at, stamp: base.origin, entry: None });
+    let stored = stored(state, container, row.predecessor());
+    let mut settings: SmallVec<[_; 4]> =
+        stored.filter(|old| !began_anew_after(state, row, old.stamp)).collect();
+    let times = of_base.iter().chain(&settings).filter_map(|setting| setting.expires_at);
+    if let Some(earliest) = times.min() {
+        settings.extend(creations_without_entry(row));
+        let last = last_write_without_expiry(state, row);
+        settings.extend(last.filter(|write| earliest <= write.stamp.wall()));
+    }
+    settings.sort_unstable_by_key(|setting| (setting.stamp, setting.entry.map(|entry| entry.dot)));
     of_base.into_iter().chain(settings).reduce(Setting::followed_by)
 }
 
 /// The stamp and time of the newest expiry entry that applies to a counter.
 pub(super) fn newest_of_counter(state: &ObjectState) -> Option<(Stamp, Option<WallTime>)> {
     let order = |setting: &Setting<'_>| (setting.stamp, setting.entry.map(|entry| entry.dot));
-    stored(state, None).max_by_key(order).map(|newest| (newest.stamp, newest.expires_at))
+    let newest = stored(state, None, Predecessor::find(state).as_ref()).max_by_key(order);
+    newest.map(|newest| (newest.stamp, newest.expires_at))
 }
 
 /// The expiry entries that apply to a value of this container type.
-fn stored(state: &ObjectState, container: Option<Container>) -> impl Iterator<Item = Setting<'_>> {
+fn stored<'a>(
+    state: &'a ObjectState,
+    container: Option<Container>,
+    predecessor: Option<&Predecessor>,
+) -> impl Iterator<Item = Setting<'a>> {
     let scopes = [Some(Stamp::default()), container.map(head_rank::expiry_scope)];
     state.entries().iter().filter_map(move |entry| match entry.cell {
+        _ if predecessor.is_some_and(|old| old.has_entry(entry)) => None,
         Cell::Expiry(expires_at) if scopes.contains(&Some(entry.since)) => {
             Some(Setting { expires_at, stamp: entry.stamp, entry: Some(entry) })
         }
@@ -92,6 +119,18 @@ fn creations_without_entry<'a>(row: &Row<'_>) -> impl Iterator<Item = Setting<'a
         stamp: if entry.cell.records_origin() { entry.since } else { Stamp::default() },
         entry: None,
     })
+}
+
+/// The setting of the last writer that knew of no time to expire. For example, Ann's set expires at 12:00, while Bob has
+/// his own beyond a split, and adds to it at 12:01. It is dated back, since a stamp may be ahead of its writer's clock.
+fn last_write_without_expiry<'a>(state: &ObjectState, row: &Row<'_>) -> Option<Setting<'a>> {
+    let names_never = |entry: &Entry| {
+        marks::named_expiry(state, entry).is_some_and(|expiry| expiry.cell == Cell::Expiry(None))
+    };
+    let writes = row.live_entries().filter(|entry| marks::is_missing(entry) || names_never(entry));
+    let last = writes.max_by_key(|entry| entry.stamp)?;
+    let stamp = Stamp::at(last.stamp.wall().before(2 * MAX_CLOCK_SKEW));
+    Some(Setting { expires_at: None, stamp, entry: None })
 }
 
 /// Whether a delete has left the expiry with this stamp, and the value began after that delete. Its writer would have

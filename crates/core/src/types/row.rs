@@ -7,7 +7,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::counter_base::counter_base;
-use super::expiry::{self, Setting};
+use super::expiry::{self, Predecessor, Setting};
 use super::{Document, head_rank};
 use crate::object::context::Context;
 use crate::object::{
@@ -33,13 +33,16 @@ pub(super) struct Row<'a> {
     overwritten_up_to: Stamp,
     /// The last step of each run that a delete has seen.
     cleared: BTreeMap<u64, CounterStep>,
+    predecessor: Option<Predecessor>,
 }
 
 impl<'a> Row<'a> {
     pub(super) fn new(state: &'a ObjectState, floor: Option<Stamp>) -> Self {
         let mut cleared = BTreeMap::new();
+        let mut has_creation = false;
         for entry in state.entries() {
             match &entry.cell {
+                Cell::Created(_) => has_creation = true,
                 Cell::Cleared { steps, .. } => {
                     for (step, _) in steps {
                         keep_last(&mut cleared, *step);
@@ -57,7 +60,13 @@ impl<'a> Row<'a> {
         let put = state.siblings().first().filter(|_| state.rule() == ConflictRule::LastWriteWins);
         let overwritten_up_to = state.overwritten_up_to().unwrap_or_default();
         let siblings = state.siblings();
-        Self { entries: state.entries(), floor, put, siblings, overwritten_up_to, cleared }
+        let predecessor = has_creation.then(|| Predecessor::find(state)).flatten();
+        let entries = state.entries();
+        Self { entries, floor, put, siblings, overwritten_up_to, cleared, predecessor }
+    }
+
+    pub(super) const fn predecessor(&self) -> Option<&Predecessor> {
+        self.predecessor.as_ref()
     }
 
     /// The newest stamp that a delete of this slot has seen.
@@ -80,6 +89,7 @@ impl<'a> Row<'a> {
         };
         entry.cell.is_value()
             && self.floor.is_none_or(|floor| entry.since > floor)
+            && !self.predecessor().is_some_and(|old| old.has_entry(entry))
             && match &entry.cell {
                 Cell::Count(step) => !is_cleared(step),
                 Cell::Head(_) => !self.put.is_some_and(|put| head_rank::loses_to(entry, put)),
@@ -156,7 +166,8 @@ impl<'a> Row<'a> {
 
     /// See [`Head::floor`].
     fn head_floor(&self) -> Stamp {
-        self.overwritten_up_to.max(self.cleared_upto(None))
+        let expired_up_to = self.predecessor().map(|old| old.floor).unwrap_or_default();
+        self.overwritten_up_to.max(self.cleared_upto(None)).max(expired_up_to)
     }
 
     /// The value of one slot.
@@ -181,7 +192,11 @@ impl<'a> Row<'a> {
             Cell::Max(number) => Some(Document::Max(*number)),
             Cell::Distinct(sketch) => Some(Document::Distinct(sketch.clone())),
             Cell::Head(container) => Some(Document::empty(*container)),
-            Cell::Count(_) | Cell::Expiry(_) | Cell::Cleared { .. } | Cell::Deleted(_) => None,
+            Cell::Count(_)
+            | Cell::Expiry(_)
+            | Cell::Created(_)
+            | Cell::Cleared { .. }
+            | Cell::Deleted(_) => None,
         });
         let value = values.reduce(|older, newer| match (older, newer) {
             (Document::Flag(a), Document::Flag(b)) => Document::Flag(a || b),
@@ -290,9 +305,18 @@ impl Head {
         let base_value =
             counter_base(state).filter(|_| matches!(self.value, Some(Document::Counter(_))));
         let is_outranked = self.value.is_some() && state.rule() == ConflictRule::LastWriteWins;
-        let is_base =
-            move |sibling: &Sibling| base_value.is_some_and(|base| base.includes(sibling));
+        let predecessor = Predecessor::find(state);
+        let is_base = move |sibling: &Sibling| {
+            base_value.is_some_and(|base| base.includes(sibling))
+                || predecessor.as_ref().is_some_and(|old| old.has_sibling(sibling))
+        };
         state.siblings().iter().filter(move |sibling| !is_outranked && !is_base(sibling))
+    }
+
+    /// Whether the value is a counter that counts from this sibling.
+    pub(super) fn is_base(&self, state: &ObjectState, sibling: &Sibling) -> bool {
+        matches!(self.value, Some(Document::Counter(_)))
+            && counter_base(state).is_some_and(|base| base.includes(sibling))
     }
 
     /// Whether readers see a plain value at time `at`, independent of the typed value.

@@ -48,7 +48,10 @@ impl Cutoffs {
     }
 
     fn is_newer_entry(self, entry: &Entry) -> bool {
-        !self.is_deleted(entry) && self.is_newer(entry.stamp, entry.cell.is_delete())
+        // The entries that came with a creation have its stamp.
+        !matches!(entry.cell, Cell::Created(_))
+            && !self.is_deleted(entry)
+            && self.is_newer(entry.stamp, entry.cell.is_delete())
     }
 
     /// Whether a member was deleted with its collection, perhaps by the same transaction.

@@ -393,8 +393,18 @@ impl<'a> Updater<'a> {
     /// Ends the expiry of an emptied collection, since members that are added later belong to a new one. Where it can, it
     /// marks the collection as deleted, so that a concurrent insertion keeps the expiry.
     async fn end_expiry(&self, object: &TypedObject<'_>) -> Result<(), Error> {
-        let is_exact =
-            self.db.has_commands() && object.was_read_from_primaries() && !object.has_plain_value();
+        let mut is_exact = self.db.has_commands() && !object.has_plain_value();
+        if is_exact && !object.was_read_from_primaries() {
+            // A single primary may have missed members, which the mark would put at risk.
+            let strict = QuorumSettings { mode: Some(QuorumMode::Strict), ..self.db.quorum };
+            let db = self.db.first_attempt().with_quorum(strict);
+            match TypedObject::new(&db, self.key, object.reply.clone()).is_empty_collection().await
+            {
+                Ok(true) => {}
+                Ok(false) => return Ok(()),
+                Err(_) => is_exact = false,
+            }
+        }
         let removal = Removal::new(object.reply.seen(), self.db.now()).filter(|_| is_exact);
         match removal {
             Some(_) if object.head.is_deleted => Ok(()),

@@ -128,6 +128,9 @@ async fn expire(call: Call<'_>, format: TimeFormat) -> CommandResult {
 async fn persist(call: Call<'_>) -> CommandResult {
     let current = call.find(call.arg(1)).await?;
     let had_expiry = current.expires_at().is_some();
+    if !had_expiry {
+        current.require_whole()?;
+    }
     Ok(Reply::flag(had_expiry && call.db.expire(call.key()?, current, None).await?))
 }
 

@@ -47,6 +47,9 @@ async fn pfcount(call: Call<'_>) -> CommandResult {
 
 /// `PFMERGE destination source …`.
 async fn pfmerge(call: Call<'_>) -> CommandResult {
+    for source in call.args_from(2) {
+        call.find(source).await?.require_whole()?;
+    }
     let merged = union(call, call.args_from(2)).await?;
     call.update(call.arg(1), &Update::Observe(merged)).await.map(|_| Reply::OK)
 }

@@ -12,6 +12,7 @@ use crate::object::{
 };
 use crate::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
 use crate::types::counter_base::{counter_base, origin};
+use crate::types::expiry::{Predecessor, has_expiring_base, is_overruled};
 use crate::types::row::Row;
 use crate::types::{
     DEDUP_RETENTION, Document, Head, Kind, Score, TypeError, Update, head_rank, runs,
@@ -81,6 +82,40 @@ impl<'a, 'm> Editor<'a, 'm> {
         if self.state.entries().is_empty() {
             let dot = (self.minter.next_dot)();
             self.add(dot, Stamp::default(), None, Cell::removal());
+        }
+    }
+
+    /// Removes the leftovers of writers that created this key without seeing each other. Readers already ignore them.
+    pub(super) fn settle_creations(&mut self) {
+        if let Some(old) = Predecessor::find(self.state) {
+            self.remove_predecessor(&old);
+        }
+        if is_overruled(self.state) {
+            self.state.take_entries(|entry| matches!(entry.cell, Cell::Expiry(_)));
+            if has_expiring_base(self.state) {
+                let dot = (self.minter.next_dot)();
+                self.add(dot, Stamp::default(), None, Cell::Expiry(None));
+            }
+        }
+        if !self.minter.is_fallback {
+            self.state.take_entries(|entry| matches!(entry.cell, Cell::Created(_)));
+        }
+    }
+
+    #[cold]
+    fn remove_predecessor(&mut self, old: &Predecessor) {
+        let removed =
+            self.state.take_entries(|entry| old.has_entry(entry) || entry.cell.is_marker());
+        self.add_marker(None, removed, old.floor);
+        let siblings = self.state.siblings().iter();
+        let kept: Vec<Dot> = siblings
+            .filter(|sibling| !old.has_sibling(sibling))
+            .map(|sibling| sibling.dot)
+            .collect();
+        if self.state.rule() == ConflictRule::Siblings {
+            self.state.retain_siblings(&kept);
+        } else if kept.is_empty() {
+            self.clear_siblings();
         }
     }
 
@@ -488,6 +523,8 @@ const fn kind_of(cell: &Cell) -> Option<Kind> {
         Cell::Head(Container::Set) => Kind::Set,
         Cell::Head(Container::Sorted) => Kind::Sorted,
         Cell::Head(Container::Map) => Kind::Map,
-        Cell::Expiry(_) | Cell::Cleared { .. } | Cell::Deleted(_) => return None,
+        Cell::Expiry(_) | Cell::Created(_) | Cell::Cleared { .. } | Cell::Deleted(_) => {
+            return None;
+        }
     })
 }

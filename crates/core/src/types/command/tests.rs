@@ -39,7 +39,7 @@ impl Rows {
         };
         let stamp = Stamp::mint(NOW, self.0.iter().map(ObjectState::newest_stamp)).next();
         let mut minter = CommandMinter {
-            is_fallback: false,
+            fallback_time: None,
             next_dot,
             rule: ConflictRule::Siblings,
             stamp,

@@ -5,8 +5,9 @@
 //! | an expiry | a renewal or a replacement, or any expiry of an older release | it is initial |
 //! | a value | its writer took it for permanent | its writer knew of an expiry, and the number names that entry |
 
+use super::has_expiring_base;
 use crate::object::{Cell, Entry, ObjectState};
-use crate::types::counter_base::counter_base;
+use crate::time::{Stamp, WallTime};
 use crate::types::{Change, Edit, Head, Minter, head_rank};
 use crate::version::Dot;
 
@@ -18,15 +19,21 @@ const EXPIRES_WITH_BASE: u32 = 2;
 pub(crate) struct ExpiryMarks {
     /// The entry whose expiry holds.
     known: Option<Dot>,
-    had_collection: bool,
+    /// The time of a fallback's write, if its row has no live value.
+    creates_at: Option<WallTime>,
 }
 
 impl ExpiryMarks {
-    pub(crate) fn before_write(row: &ObjectState) -> Self {
+    /// At a fallback, `fallback_time` is the latest time that no clock disputes.
+    pub(crate) fn before_write(row: &ObjectState, fallback_time: Option<WallTime>) -> Self {
         let has_expiry = row.entries().iter().any(is_expiry);
         let setting = has_expiry.then(|| Head::with_expiry(row).1).flatten();
         let known = setting.and_then(|setting| Some(setting.entry?.dot));
-        Self { known, had_collection: row.has_collection_head() }
+        let creates_at = fallback_time.filter(|&time| {
+            let head = Head::from_state(row);
+            head.is_deleted || head.live(time).is_none()
+        });
+        Self { known, creates_at }
     }
 
     /// Marks the entries that `change` has written, from `first_dot` on.
@@ -41,7 +48,7 @@ impl ExpiryMarks {
         let expiries = row.entries().iter().filter(|entry| is_expiry(entry)).count();
         let is_creation = match change.inserted_container() {
             // An insertion that finds nothing at a fallback must not make the primaries' collection permanent.
-            Some(container) if minter.is_fallback && expiries == 0 && !self.had_collection => {
+            Some(container) if self.creates_at.is_some() && expiries == 0 => {
                 let dot = (minter.next_dot)();
                 let since = head_rank::expiry_scope(container);
                 let cell = Cell::Expiry(None);
@@ -60,6 +67,20 @@ impl ExpiryMarks {
             }
             known = Some(expiry.dot);
         }
+        if let Some(time) = self.creates_at
+            && row.fresh_entries(first_dot).any(|entry| entry.cell.is_value())
+        {
+            let dot = (minter.next_dot)();
+            let since = Stamp::default();
+            row.add_entry(Entry {
+                dot,
+                stamp,
+                since,
+                tie: 0,
+                slot: None,
+                cell: Cell::Created(time),
+            });
+        }
         let Some(mark) = mark_for(row, known) else { return };
         for entry in row.fresh_entries(first_dot).filter(|entry| takes_mark(entry)) {
             entry.tie = mark;
@@ -72,8 +93,7 @@ fn mark_for(row: &ObjectState, known: Option<Dot>) -> Option<u32> {
     match row.entries().iter().find(|entry| Some(entry.dot) == known) {
         Some(expiry) if expiry.cell == Cell::Expiry(None) && !is_initial(expiry) => None,
         Some(expiry) => Some(name(expiry)),
-        None if row.siblings().is_empty() => None,
-        None => counter_base(row)?.expires_at.map(|_| EXPIRES_WITH_BASE),
+        None => has_expiring_base(row).then_some(EXPIRES_WITH_BASE),
     }
 }
 

@@ -224,6 +224,35 @@ fn addition_to_an_expired_part_does_not_end_an_unseen_counter() {
 }
 
 #[test]
+fn addition_does_not_bring_back_an_unseen_value_that_has_expired() {
+    run_on_five(|drill, primary, side| {
+        let keys = keys_for(&[Expiry::Never, Expiry::At(drill.in_seconds(3_600))]);
+        let numbers = BUCKETS.map(|bucket| key(bucket, "number"));
+        let soon = Expiry::At(drill.in_seconds(20));
+        for (name, addition, _) in &keys {
+            drill.update(primary, name, addition.update(drill, 9), soon);
+        }
+        for name in &numbers {
+            drill.set(primary, name, "10", Expiry::Never);
+            drill.update(primary, name, add(1), Expiry::Never);
+            let renewal = Mutation::Renew(Some(drill.in_seconds(20)));
+            assert_eq!(drill.write(primary, name, renewal), Ok(()));
+        }
+        cut_off(drill, side);
+        let numbers = numbers.map(|name| (name, Addition::Increment, Expiry::Never));
+        for (number, node) in [(1, side[0]), (2, primary)] {
+            for (name, addition, expiry) in keys.iter().chain(&numbers) {
+                drill.update(node, name, addition.update(drill, number), *expiry);
+            }
+            drill.wait(60);
+            for (name, addition, _) in keys.iter().chain(&numbers) {
+                assert_eq!(drill.get(primary, name), Ok(addition.expected(number)), "{name}");
+            }
+        }
+    });
+}
+
+#[test]
 fn value_without_an_expiry_outlives_a_later_one_of_the_primaries() {
     run_on_five(|drill, primary, side| {
         let keys = keys_for(&[()]);
