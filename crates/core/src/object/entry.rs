@@ -55,7 +55,8 @@ pub enum Cell {
     /// A collection of this type was deleted member by member. Any member that the delete had not read is still
     /// there, unless the row has another value. Needs the third data format.
     Deleted(Container),
-    /// A fallback found no value at this time, and created one. The primaries may have an older one. Needs the third data format.
+    /// A fallback found no value at this time, and created one that begins at the entry's `since`. The primaries may have an
+    /// older one. Needs the third data format.
     Created(WallTime),
     /// When the object expires.
     Expiry(Option<WallTime>),

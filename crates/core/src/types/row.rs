@@ -62,6 +62,14 @@ impl<'a> Row<'a> {
         let siblings = state.siblings();
         let predecessor = has_creation.then(|| Predecessor::find(state)).flatten();
         let entries = state.entries();
+        if let Some(old) = &predecessor {
+            // A client may have continued its run in the new value.
+            for entry in entries.iter().filter(|entry| old.has_entry(entry)) {
+                if let Cell::Count(step) = entry.cell {
+                    keep_last(&mut cleared, step);
+                }
+            }
+        }
         Self { entries, floor, put, siblings, overwritten_up_to, cleared, predecessor }
     }
 

@@ -2,16 +2,18 @@
 //!
 //! | entry | 0 | any other number |
 //! | --- | --- | --- |
-//! | an expiry | a renewal or a replacement, or any expiry of an older release | it is initial |
+//! | an expiry | a renewal or a replacement, or any expiry of an older release | it is initial, or a fallback has renewed a value that it created |
 //! | a value | its writer took it for permanent | its writer knew of an expiry, and the number names that entry |
 
-use super::has_expiring_base;
+use super::{has_expiring_base, predecessor};
 use crate::object::{Cell, Entry, ObjectState};
 use crate::time::{Stamp, WallTime};
 use crate::types::{Change, Edit, Head, Minter, head_rank};
 use crate::version::Dot;
 
 const INITIAL: u32 = 1;
+/// The mark of an expiry that belongs to a fallback's new value, and says nothing about its [predecessor](super::predecessor).
+const OF_SUCCESSOR: u32 = 2;
 /// The mark of a counter that expires with its base. It is even, so it names no entry.
 const EXPIRES_WITH_BASE: u32 = 2;
 
@@ -60,32 +62,38 @@ impl ExpiryMarks {
         };
         let is_replacement =
             matches!(change.edits.first(), Some(Edit::Clear(None) | Edit::Delete(_)));
+        if let Some(time) = self.creates_at {
+            record_creation(row, first_dot, time, minter.next_dot, stamp);
+        }
+        let is_successor = minter.is_fallback && predecessor::is_only_successor(row);
         let mut known = self.known;
         for expiry in row.fresh_entries(first_dot).filter(|entry| is_expiry(entry)) {
             if is_creation && !is_replacement && expiry.stamp == stamp {
                 expiry.tie = INITIAL;
+            } else if is_successor {
+                expiry.tie = OF_SUCCESSOR;
             }
             known = Some(expiry.dot);
-        }
-        if let Some(time) = self.creates_at
-            && row.fresh_entries(first_dot).any(|entry| entry.cell.is_value())
-        {
-            let dot = (minter.next_dot)();
-            let since = Stamp::default();
-            row.add_entry(Entry {
-                dot,
-                stamp,
-                since,
-                tie: 0,
-                slot: None,
-                cell: Cell::Created(time),
-            });
         }
         let Some(mark) = mark_for(row, known) else { return };
         for entry in row.fresh_entries(first_dot).filter(|entry| takes_mark(entry)) {
             entry.tie = mark;
         }
     }
+}
+
+/// Adds a [`Cell::Created`], if the write has added a value. A counter begins with its base, which may be older than the write.
+fn record_creation(
+    row: &mut ObjectState,
+    first_dot: Dot,
+    time: WallTime,
+    next_dot: &mut dyn FnMut() -> Dot,
+    stamp: Stamp,
+) {
+    let values = row.fresh_entries(first_dot).filter(|entry| entry.cell.is_value());
+    let Some(since) = values.map(|entry| predecessor::start_of(entry)).min() else { return };
+    let cell = Cell::Created(time.min(since.wall()));
+    row.add_entry(Entry { dot: next_dot(), stamp, since, tie: 0, slot: None, cell });
 }
 
 /// The mark for new value entries, or `None` if the value is known to be permanent.

@@ -28,11 +28,11 @@ impl Predecessor {
         found.max_by_key(|predecessor| predecessor.replaced_at)
     }
 
-    /// Judges the row as it was at this creation.
+    /// Judges the row without the value that began with this creation.
     #[cold]
     fn before(creation: &Entry, state: &ObjectState) -> Option<Self> {
         let Cell::Created(created_at) = creation.cell else { return None };
-        let replaced_at = creation.stamp;
+        let replaced_at = creation.since;
         let mut old = state.clone();
         old.take_entries(|entry| !entry.cell.is_delete() && !began_before(entry, replaced_at));
         let head = Head::from_state(&old);
@@ -57,10 +57,23 @@ impl Predecessor {
     }
 }
 
+/// Whether all of the row's value began with a fallback's creation, or later.
+pub(super) fn is_only_successor(state: &ObjectState) -> bool {
+    let creations = state.entries().iter().filter(|entry| matches!(entry.cell, Cell::Created(_)));
+    let mut values = state.entries().iter().filter(|entry| entry.cell.is_value());
+    let first = creations.map(|creation| creation.since).min();
+    first.is_some_and(|first| !values.any(|value| began_before(value, first)))
+}
+
+pub(super) const fn start_of(value: &Entry) -> Stamp {
+    if value.cell.records_origin() { value.since } else { value.stamp }
+}
+
 fn began_before(entry: &Entry, stamp: Stamp) -> bool {
     match entry.cell {
         Cell::Created(_) => false,
-        _ if entry.cell.records_origin() => entry.since < stamp,
-        _ => entry.stamp < stamp,
+        // A renewal without a mark is the old value's, however late. It may have replaced the one that held at the creation.
+        Cell::Expiry(_) if entry.tie == 0 => true,
+        _ => start_of(entry) < stamp,
     }
 }
