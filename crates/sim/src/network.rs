@@ -47,6 +47,8 @@ pub struct Network {
     sites: Vec<Site>,
     /// The additional delay of a frame between regions.
     pub region_delay: Duration,
+    /// A node, and the additional delay of the frames that it receives.
+    pub lagging: Option<(usize, Duration)>,
 }
 
 impl Network {
@@ -59,6 +61,7 @@ impl Network {
             cross_zone_frames: 0,
             sites: Vec::new(),
             region_delay: Duration::ZERO,
+            lagging: None,
         }
     }
 
@@ -154,6 +157,9 @@ impl Network {
         }
         if self.sites.get(direction.from) != self.sites.get(direction.to) {
             delay += self.region_delay;
+        }
+        if let Some((_, lag)) = self.lagging.filter(|(node, _)| *node == direction.to) {
+            delay += lag;
         }
         let mut arrivals = vec![start.after(delay)];
         if self.rng.roll(network.duplication) {

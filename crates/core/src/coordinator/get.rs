@@ -341,7 +341,9 @@ impl Get {
     /// Sets the hedge timer if a spare replica remains, and returns when it fires.
     fn set_hedge_timer(&self, cx: &mut StepContext<'_>) -> Option<Instant> {
         self.spare.first()?;
-        let at = cx.peers.read_hedge_deadline(cx.now.instant, self.tally.outstanding());
+        // This node has no latency estimate for itself, and would get the long delay of an unknown peer.
+        let peers = self.tally.outstanding().filter(|&node| node != cx.view.me);
+        let at = cx.peers.read_hedge_deadline(cx.now.instant, peers);
         cx.set_timer(at, Timer::Hedge(self.info.id));
         Some(at)
     }

@@ -59,9 +59,10 @@ pub enum RequestKind {
 /// probes determine its health. Older releases don't support probes, so they are simply retried.
 const SUSPICION_PERIOD: Duration = Duration::from_secs(2);
 
-/// A peer is distant if its round trip exceeds twice the nearest peer's plus this margin. The margin allows
-/// for queueing delay.
-const DISTANT_MICROS: u64 = 5_000;
+/// Whether a round trip is much longer than the `nearest`, both in microseconds. The margin allows for queueing delay.
+const fn is_distant(round_trip: u64, nearest: u64) -> bool {
+    round_trip > 2 * nearest + 5_000
+}
 
 /// At most one read in this many is hedged, so that hedges can't feed an overload.
 const READS_PER_HEDGE: u32 = 10;
@@ -85,11 +86,10 @@ impl Candidate {
     /// Lower is better. An unmeasured node comes first among the near ones, so that it gets tried.
     #[inline]
     fn sort_key(&self, nearest: u64, fastest: u64) -> u64 {
-        let is_distant = self.round_trip > 2 * nearest + DISTANT_MICROS;
         let rank =
             self.latency_micros.map_or(0, |micros| 1 + LatencyEstimate::rank(micros, fastest));
         u64::from(self.is_slow) << 63
-            | u64::from(is_distant) << 62
+            | u64::from(is_distant(self.round_trip, nearest)) << 62
             | u64::from(rank) << 33
             | u64::from(self.is_in_other_zone) << 32
             | self.position
@@ -167,6 +167,17 @@ impl Peers {
     /// The round trip to a peer; zero if it is unknown.
     pub fn round_trip(&self, peer: NodeId) -> Duration {
         Duration::from_micros(self.probes.status(peer).1)
+    }
+
+    /// Whether `peer` is distant, compared with the nearest majority of `owners`.
+    pub fn lags(&self, view: &View, now: Instant, peer: NodeId, owners: &[NodeId]) -> bool {
+        let round_trip = |node| self.probes.status(node).1;
+        let is_much_nearer = |&&owner: &&NodeId| {
+            (owner == view.me || self.is_healthy(view, now, owner))
+                && is_distant(round_trip(peer), round_trip(owner))
+        };
+        is_distant(round_trip(peer), 0)
+            && owners.iter().filter(is_much_nearer).count() > owners.len() / 2
     }
 
     /// The multiplier for background work in flight to a peer, which gives distant peers the same throughput

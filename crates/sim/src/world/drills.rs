@@ -27,6 +27,7 @@ mod regions;
 mod renewals;
 mod rescue;
 mod shared_collections;
+mod slow_replica;
 mod upgrade;
 
 use std::cell::Cell;

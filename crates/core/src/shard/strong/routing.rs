@@ -1,6 +1,6 @@
 //! Chooses the node that proposes a request for a strong key (rule 21).
 //!
-//! The preferred proposer is the first responsive owner, so that usually only one node proposes. A node that
+//! The preferred proposer is the first fast owner, so that usually only one node proposes. A node that
 //! can't reach a majority of the owners refuses a forwarded request, and the next node is tried. A request
 //! can therefore succeed even if the client's node can't reach a majority. Slow reads are hedged to the next
 //! node, but writes never are. A node whose disk is nearly full leaves new values to another proposer.
@@ -255,7 +255,12 @@ fn next_proposer(key: &ObjectKey, tried: &[NodeId], cx: &StepContext<'_>) -> Opt
     let ring = view.placement(view.ring.as_ref()?, partition, None).read_ring;
     let owners = || ring.table[partition.index()].iter().copied();
     let is_healthy = |peer| peers.is_healthy(view, cx.now.instant, peer);
-    let is_fast = |peer| is_healthy(peer) && !peers.probes.is_slow(peer);
+    // Another region is always distant. Skipping its owners would give each region a proposer of its own.
+    let lags = |peer| {
+        peers.lags(view, cx.now.instant, peer, &ring.table[partition.index()])
+            && ring.region_of(peer) == Some(view.region)
+    };
+    let is_fast = |peer| is_healthy(peer) && !peers.probes.is_slow(peer) && !lags(peer);
     let reaches_majority = || majority_among(view, key, |peer| is_responsive(peer, cx)).is_met();
     let has_data = !cx.readable.is_lost(partition);
     let fast = owners().filter(|&node| {
