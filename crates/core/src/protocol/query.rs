@@ -12,7 +12,7 @@ use crate::object::ObjectKey;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::copy::{Copied, CopyRequest};
 use crate::protocol::message::Route;
-use crate::protocol::status::{NodeStatus, OwnCopy, ShardStatus};
+use crate::protocol::status::{Activity, NodeStatus, OwnCopy, ShardStatus};
 use crate::protocol::stored::PartialUsage;
 use crate::time::Deadline;
 use crate::token::Partition;
@@ -27,6 +27,7 @@ pub struct QueryId(pub u64);
 #[derive(Clone, Debug)]
 pub enum Query {
     Status,
+    Activity,
     /// This node's own copy of an object.
     OwnCopy(ObjectKey),
     /// This node's share of the storage statistics.
@@ -52,6 +53,7 @@ impl Query {
             Self::OwnCopy(key) => Some(Route::Key(key)),
             Self::Copy(request) => Some(Route::Partition(request.partition)),
             Self::Status
+            | Self::Activity
             | Self::Stored { .. }
             | Self::RaiseRounds(_)
             | Self::AcknowledgeLoss
@@ -63,6 +65,7 @@ impl Query {
     pub const fn timeout(&self) -> Duration {
         match self {
             Self::Status
+            | Self::Activity
             | Self::OwnCopy(_)
             | Self::Stored { .. }
             | Self::Copy(_)
@@ -76,6 +79,7 @@ impl Query {
 #[derive(Clone, Debug)]
 pub enum QueryResponse {
     Status(Box<ShardStatus>),
+    Activity(Box<Activity>),
     /// `None` if the shard has no ring yet.
     OwnCopy(Option<Box<OwnCopy>>),
     Stored(PartialUsage),
@@ -115,6 +119,17 @@ impl QueryResponses {
             _ => None,
         });
         NodeStatus::from_shards(self.expected, shards)
+    }
+
+    /// Aggregates the responses to [`Query::Activity`]; `None` if a shard didn't respond.
+    pub fn into_activity(self) -> Option<Activity> {
+        let mut total = self.is_complete().then(Activity::default)?;
+        for response in self.received {
+            if let QueryResponse::Activity(part) = response {
+                total.merge(*part);
+            }
+        }
+        Some(total)
     }
 
     /// Aggregates the responses to [`Query::Stored`].

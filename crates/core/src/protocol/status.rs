@@ -72,6 +72,27 @@ impl ShardStatus {
     }
 }
 
+/// The part of the status that the history samples each second. Unlike the rest, it takes no pass over the partitions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Activity {
+    pub background: BackgroundCounts,
+    /// The number of hints, by owner.
+    pub hints: BTreeMap<NodeId, u64>,
+    /// Whether any partition doesn't count in reads yet.
+    pub is_filling: bool,
+}
+
+impl Activity {
+    /// Adds the activity of another shard of the same node.
+    pub fn merge(&mut self, other: Self) {
+        self.background.merge(other.background);
+        for (owner, count) in other.hints {
+            *self.hints.entry(owner).or_default() += count;
+        }
+        self.is_filling |= other.is_filling;
+    }
+}
+
 /// How far another region is behind this node (rule 32).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RegionStatus {

@@ -11,7 +11,7 @@ use crate::object::{BucketName, ConflictRule, ObjectKey};
 use crate::protocol::effect::{DiskLevel, Effect};
 use crate::protocol::query::{Query, QueryId, QueryResponse};
 use crate::protocol::status::{
-    BackgroundCounts, LastComparison, OwnCopy, PartitionStatus, RegionStatus, ShardStatus,
+    Activity, BackgroundCounts, LastComparison, OwnCopy, PartitionStatus, RegionStatus, ShardStatus,
 };
 use crate::protocol::store::Batch;
 use crate::protocol::stored::{BucketPart, PartialUsage};
@@ -27,6 +27,7 @@ impl Shard {
     pub(super) fn on_query(&mut self, id: QueryId, query: Query, env: &mut Env<'_>) {
         let response = match query {
             Query::Status => QueryResponse::Status(Box::new(self.status())),
+            Query::Activity => QueryResponse::Activity(Box::new(self.activity())),
             Query::OwnCopy(key) => QueryResponse::OwnCopy(self.own_copy(&key, env).map(Box::new)),
             Query::Stored { excluded } => QueryResponse::Stored(self.usage(&excluded)),
             Query::Copy(request) => QueryResponse::Copy(Box::new(super::copying::serve_copy(
@@ -142,7 +143,6 @@ impl Shard {
             let owners = self.lagging_owners(partition);
             (!owners.is_empty()).then_some((partition, owners))
         });
-        let (damaged, refilled_objects) = self.shared.replica.quarantine.damage_counts();
         ShardStatus {
             partitions: partitions.collect(),
             lagging_owners: lagging.collect(),
@@ -151,12 +151,7 @@ impl Shard {
             hints: self.shared.hints.index.by_owner(),
             counting_hints: !self.handoff.is_counted(),
             misplaced_hints: self.tasks.transfers.has_misplaced_hints(&self.shared.view),
-            background: BackgroundCounts {
-                damaged,
-                refilled_objects,
-                budgeted_bytes: self.shared.budget.spent(),
-                ..self.shared.counts
-            },
+            background: self.background_counts(),
             garbage: self
                 .stored_partitions()
                 .map(|partition| self.shared.replica.trees.garbage_count(partition))
@@ -167,6 +162,21 @@ impl Shard {
             cache: self.shared.replica.cache_counts(),
             stored: self.limited_bucket_usage(),
         }
+    }
+
+    fn activity(&self) -> Activity {
+        let hints = self.shared.hints.index.by_owner().into_iter();
+        Activity {
+            background: self.background_counts(),
+            hints: hints.map(|(owner, stats)| (owner, stats.objects)).collect(),
+            is_filling: !self.shared.readable.is_settled(),
+        }
+    }
+
+    fn background_counts(&self) -> BackgroundCounts {
+        let (damaged, refilled_objects) = self.shared.replica.quarantine.damage_counts();
+        let budgeted_bytes = self.shared.budget.spent();
+        BackgroundCounts { damaged, refilled_objects, budgeted_bytes, ..self.shared.counts }
     }
 
     /// The state of the replication to each other region.

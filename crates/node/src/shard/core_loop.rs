@@ -498,8 +498,10 @@ impl CoreLoop {
 
     #[cold]
     fn respond(&mut self, id: QueryId, mut response: QueryResponse) {
-        if let QueryResponse::Status(status) = &mut response {
-            self.traffic.add_to(&mut status.background);
+        match &mut response {
+            QueryResponse::Status(status) => self.traffic.add_to(&mut status.background),
+            QueryResponse::Activity(activity) => self.traffic.add_to(&mut activity.background),
+            _ => {}
         }
         if let Some(reply) = self.queries.remove(&id) {
             // The caller may have timed out.

@@ -382,7 +382,7 @@ pub(super) fn has_any_permission(caller: &Caller, access: &Access, bucket: &Buck
 const fn query_permission(query: &Query) -> Option<(Permission, Resource<'_>)> {
     match query {
         // Each status route checks its own permission. Counts are filtered by bucket instead.
-        Query::Status | Query::Stored { .. } => None,
+        Query::Status | Query::Activity | Query::Stored { .. } => None,
         Query::OwnCopy(key) => Some((Permission::Read, Resource::Key(key))),
         Query::Copy(_) => Some((Permission::Backup, Resource::Cluster)),
         Query::RaiseRounds(_) | Query::AcknowledgeLoss | Query::PauseCollection => {

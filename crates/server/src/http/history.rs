@@ -11,14 +11,13 @@ use std::collections::VecDeque;
 use parking_lot::{Mutex, MutexGuard};
 use stator_client::StepDocument;
 use stator_core::identity::NodeId;
-use stator_core::membership::admin::ClusterStatus;
-use stator_core::protocol::status::{BackgroundCounts, NodeStatus};
+use stator_core::protocol::status::BackgroundCounts;
 use stator_node::NodeStats;
 
 use self::events::EventDetector;
 use crate::clock;
 
-pub(super) use events::Event;
+pub(super) use events::{Event, NodeState};
 
 /// The number of samples retained, at one per second.
 pub(super) const MAX_SAMPLES: usize = 600;
@@ -74,28 +73,17 @@ impl History {
     }
 
     /// Records a sample, and an event for each change since the previous sample.
-    pub(super) fn record(
-        &self,
-        id: NodeId,
-        name: &str,
-        stats: NodeStats,
-        status: &NodeStatus,
-        cluster: &ClusterStatus,
-    ) {
-        let totals = &status.total;
+    pub(super) fn record(&self, id: NodeId, name: &str, stats: NodeStats, state: NodeState<'_>) {
+        let NodeState { activity, cluster, .. } = state;
         let sample = Sample {
             stats: trim_stats(stats),
-            background: totals.background,
-            hints_held: totals.hints.values().map(|hints| hints.objects).sum(),
+            background: activity.background,
+            hints_held: activity.hints.values().sum(),
             phi: cluster.members.iter().take(MAX_PEERS).map(|m| (m.id, m.phi as f32)).collect(),
         };
-        // Skip the sample if a shard is unresponsive, since its data would appear to have vanished.
-        if status.silent_shards > 0 {
-            return;
-        }
         let mut inner = self.lock();
         inner.add(sample);
-        let events = inner.detector.compare(id, name, cluster, totals);
+        let events = inner.detector.compare(id, name, state);
         let at = clock::now();
         inner.push_events(events.into_iter().map(|text| Event { at, text }));
     }

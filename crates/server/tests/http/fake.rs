@@ -208,6 +208,7 @@ impl Backend for Fake {
                 single(Some(QueryResponse::AcknowledgeLoss(partitions)))
             }
             Query::PauseCollection => single(Some(QueryResponse::PauseCollection)),
+            Query::Activity => single(Some(QueryResponse::Activity(Box::default()))),
             Query::Copy(_) | Query::RaiseRounds(_) => single(None),
         };
         Box::pin(std::future::ready(responses))

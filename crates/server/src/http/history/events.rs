@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{ClusterStatus, MemberState};
-use stator_core::protocol::status::ShardStatus;
+use stator_core::protocol::status::{Activity, PartitionStatus};
 use stator_core::time::WallTime;
+use stator_core::token::Partition;
 
 /// Hints are reported once they have persisted for this many comparisons.
 const HINT_EVENT_THRESHOLD: u32 = 3;
@@ -15,6 +16,15 @@ pub(in crate::http) struct Event {
     /// When this node observed the event, according to its local clock.
     pub(in crate::http) at: WallTime,
     pub(in crate::http) text: String,
+}
+
+/// A node's view of itself and its cluster at one moment.
+#[derive(Clone, Copy)]
+pub(in crate::http) struct NodeState<'a> {
+    pub(in crate::http) activity: &'a Activity,
+    /// May be empty while all of them count in reads.
+    pub(in crate::http) replicas: &'a BTreeMap<Partition, PartitionStatus>,
+    pub(in crate::http) cluster: &'a ClusterStatus,
 }
 
 /// Holds the state at the last comparison.
@@ -30,13 +40,8 @@ pub(super) struct EventDetector {
 
 impl EventDetector {
     /// Describes what has changed since the last comparison, and remembers the present state.
-    pub(super) fn compare(
-        &mut self,
-        id: NodeId,
-        me: &str,
-        cluster: &ClusterStatus,
-        status: &ShardStatus,
-    ) -> Vec<String> {
+    pub(super) fn compare(&mut self, id: NodeId, me: &str, state: NodeState<'_>) -> Vec<String> {
+        let NodeState { activity, cluster, .. } = state;
         let mut events = Vec::new();
         // The status is empty if it has no ring: either the node has just started, or the membership request
         // timed out.
@@ -44,9 +49,9 @@ impl EventDetector {
             self.compare_ring(ring.version.0, &mut events);
             self.compare_members(cluster, &mut events);
             self.compare_change(cluster, &mut events);
-            self.compare_hints(me, status, &mut events);
+            self.compare_hints(me, activity, &mut events);
         }
-        let refill = self.compare_refill(id, me, cluster, status);
+        let refill = self.compare_refill(id, me, state);
         // Log once for all partitions here. Logging in the shards would produce a line per partition.
         if let Some(refill) = &refill {
             tracing::info!("{refill}");
@@ -94,13 +99,13 @@ impl EventDetector {
 
     /// Reports hints that persist, and their eventual delivery. Short-lived hints are ignored, since the peer
     /// was only briefly slow.
-    fn compare_hints(&mut self, me: &str, status: &ShardStatus, events: &mut Vec<String>) {
+    fn compare_hints(&mut self, me: &str, activity: &Activity, events: &mut Vec<String>) {
         let name_of = |node: &NodeId| {
             self.members.get(node).map_or_else(|| node.to_string(), |(name, _)| name.clone())
         };
         let age = |owner: &NodeId| self.hints.get(owner).copied().unwrap_or(0);
         let current: BTreeMap<NodeId, u32> =
-            status.hints.keys().map(|owner| (*owner, age(owner).saturating_add(1))).collect();
+            activity.hints.keys().map(|owner| (*owner, age(owner).saturating_add(1))).collect();
         for (owner, _) in current.iter().filter(|(_, age)| **age == HINT_EVENT_THRESHOLD) {
             events.push(format!("{me} keeps hints for {}", name_of(owner)));
         }
@@ -112,18 +117,12 @@ impl EventDetector {
         self.hints = current;
     }
 
-    fn compare_refill(
-        &mut self,
-        id: NodeId,
-        me: &str,
-        cluster: &ClusterStatus,
-        status: &ShardStatus,
-    ) -> Option<String> {
-        let current = status.partitions.values().filter(|partition| !partition.is_readable).count();
+    fn compare_refill(&mut self, id: NodeId, me: &str, state: NodeState<'_>) -> Option<String> {
+        let current = state.replicas.values().filter(|partition| !partition.is_readable).count();
         match (std::mem::replace(&mut self.unreadable_partitions, current), current) {
-            (0, 1..) if cluster.change.is_some() => Some(format!(
+            (0, 1..) if state.cluster.change.is_some() => Some(format!(
                 "{me} takes over {} partitions: they count in reads once they have been copied",
-                partitions_to_copy(id, cluster, status).max(current)
+                partitions_to_copy(id, state).max(current)
             )),
             (0, 1..) => Some(format!(
                 "{me} lost {current} partitions: they count in reads once the other owners have refilled them"
@@ -136,10 +135,10 @@ impl EventDetector {
 
 /// Counts the partitions that a node owns but has yet to copy. Ownership comes from the ring, because shards
 /// learn of a new ring at different times, so their reports may omit some partitions.
-fn partitions_to_copy(me: NodeId, cluster: &ClusterStatus, status: &ShardStatus) -> usize {
-    let Some(ring) = &cluster.ring else { return 0 };
+fn partitions_to_copy(me: NodeId, state: NodeState<'_>) -> usize {
+    let Some(ring) = &state.cluster.ring else { return 0 };
     let is_copied =
-        |partition| status.partitions.get(&partition).is_some_and(|replica| replica.is_readable);
+        |partition| state.replicas.get(&partition).is_some_and(|replica| replica.is_readable);
     ring.partitions
         .all()
         .filter(|&partition| ring.owns(me, partition) && !is_copied(partition))

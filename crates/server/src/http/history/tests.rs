@@ -1,10 +1,10 @@
+use std::collections::BTreeMap;
+
 use stator_core::identity::ClusterId;
-use stator_core::membership::admin::{ChangeStatus, MemberState, MemberStatus};
+use stator_core::membership::admin::{ChangeStatus, ClusterStatus, MemberState, MemberStatus};
 use stator_core::membership::facts::Addresses;
 use stator_core::protocol::collect::CollectRound;
-use stator_core::protocol::status::{
-    HintStats, LastComparison, PartitionStatus, ScrubStats, ShardStatus,
-};
+use stator_core::protocol::status::{Activity, LastComparison, PartitionStatus, ScrubStats};
 use stator_core::ring::{Member, RegionId, Ring, RingVersion, Weight};
 use stator_core::time::WallTime;
 use stator_core::token::{Partition, PartitionCount};
@@ -80,28 +80,25 @@ fn cluster(state: MemberState, change: Option<ChangeStatus>) -> ClusterStatus {
 #[test]
 fn events_report_changes_since_last_comparison() {
     let mut detector = EventDetector::default();
-    let idle = ShardStatus::default();
+    let mut compare = |cluster: &ClusterStatus, activity: &Activity| {
+        detector.compare(N1, "n1", NodeState { activity, replicas: &BTreeMap::new(), cluster })
+    };
+    let idle = Activity::default();
     let up = cluster(MemberState::Up, None);
-    assert_eq!(detector.compare(N1, "n1", &up, &idle), [""; 0], "no baseline yet");
-    assert_eq!(detector.compare(N1, "n1", &up, &idle), [""; 0]);
-    let hint_stats = HintStats { objects: 3, bytes: 9, oldest: Some(WallTime::from_millis(1)) };
-    let hints =
-        ShardStatus { hints: [(NodeId::new(2), hint_stats)].into(), ..ShardStatus::default() };
+    assert_eq!(compare(&up, &idle), [""; 0], "no baseline yet");
+    assert_eq!(compare(&up, &idle), [""; 0]);
+    let hints = Activity { hints: [(NodeId::new(2), 3)].into(), ..Activity::default() };
     let down = cluster(MemberState::Down, None);
-    assert_eq!(detector.compare(N1, "n1", &down, &hints), ["n2 is down"]);
+    assert_eq!(compare(&down, &hints), ["n2 is down"]);
+    assert_eq!(compare(&down, &hints), [""; 0], "hints may still be delivered promptly");
+    assert_eq!(compare(&down, &hints), ["n1 keeps hints for n2"]);
+    assert_eq!(compare(&down, &hints), [""; 0], "already reported");
     assert_eq!(
-        detector.compare(N1, "n1", &down, &hints),
-        [""; 0],
-        "hints may still be delivered promptly"
-    );
-    assert_eq!(detector.compare(N1, "n1", &down, &hints), ["n1 keeps hints for n2"]);
-    assert_eq!(detector.compare(N1, "n1", &down, &hints), [""; 0], "already reported");
-    assert_eq!(
-        detector.compare(N1, "n1", &ClusterStatus::default(), &idle),
+        compare(&ClusterStatus::default(), &idle),
         [""; 0],
         "a membership timeout yields no events"
     );
-    assert_eq!(detector.compare(N1, "n1", &up, &idle), ["n2 is up", "n1 has no more hints for n2"]);
+    assert_eq!(compare(&up, &idle), ["n2 is up", "n1 has no more hints for n2"]);
     let change = ChangeStatus {
         version: RingVersion(2),
         partitions: 9,
@@ -109,12 +106,9 @@ fn events_report_changes_since_last_comparison() {
         replicas_left: 3,
         waits_for: Vec::new(),
     };
-    let moving = detector.compare(N1, "n1", &cluster(MemberState::Up, Some(change)), &idle);
+    let moving = compare(&cluster(MemberState::Up, Some(change)), &idle);
     assert_eq!(moving, ["9 partitions start to move to their owners in ring 2"]);
-    assert_eq!(
-        detector.compare(N1, "n1", &up, &idle),
-        ["all partitions moved by ring 2 are settled"]
-    );
+    assert_eq!(compare(&up, &idle), ["all partitions moved by ring 2 are settled"]);
 }
 
 /// Only one of the shards has learned of the new ring so far.
@@ -138,16 +132,12 @@ fn new_owner_reports_all_incoming_partitions() {
         scrubbed_at: None,
         last_comparison: LastComparison::ByPeers,
     };
-    let status = ShardStatus {
-        partitions: [(Partition::new(2), incoming)].into(),
-        ..ShardStatus::default()
+    let state = NodeState {
+        activity: &Activity::default(),
+        replicas: &[(Partition::new(2), incoming)].into(),
+        cluster: &cluster(MemberState::Up, Some(change)),
     };
-    let events = EventDetector::default().compare(
-        N1,
-        "n1",
-        &cluster(MemberState::Up, Some(change)),
-        &status,
-    );
+    let events = EventDetector::default().compare(N1, "n1", state);
     assert!(events.iter().any(|text| text.starts_with("n1 takes over 4 partitions")), "{events:?}");
 }
 

@@ -7,10 +7,12 @@ use axum::extract::Request;
 use http::{Method, StatusCode};
 use stator_client::HistoryDocument;
 use stator_core::membership::admin::{AdminRequest, AdminResponse, ClusterStatus};
+use stator_core::protocol::query::Query;
+use stator_core::protocol::status::NodeStatus;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::http::api_state::{ApiState, SharedApi};
-use crate::http::history::SAMPLES_PER_STEP;
+use crate::http::history::{NodeState, SAMPLES_PER_STEP};
 use crate::http::json;
 use crate::http::path::Target;
 use crate::http::problem::{HandlerResult, Problem};
@@ -28,13 +30,26 @@ pub(in crate::http) async fn run_sampler(api: Weak<ApiState>) {
     loop {
         ticks.tick().await;
         let Some(api) = api.upgrade() else { return };
-        let status = api.backend.inspect().await;
+        // Skip the sample if a shard is unresponsive, since its data would appear to have vanished.
+        let Some(activity) = api.backend.query(Query::Activity).await.into_activity() else {
+            continue;
+        };
+        let status =
+            if activity.is_filling { api.backend.inspect().await } else { NodeStatus::default() };
+        if status.silent_shards > 0 {
+            continue;
+        }
         let cluster = match api.backend.admin(AdminRequest::Status, STATUS_TIMEOUT).await {
             Ok(AdminResponse::Status(cluster)) => cluster,
             _ => ClusterStatus::default(),
         };
         let stats = api.backend.stats();
-        api.history.record(api.backend.me(), api.backend.name(), stats, &status, &cluster);
+        let state = NodeState {
+            activity: &activity,
+            replicas: &status.total.partitions,
+            cluster: &cluster,
+        };
+        api.history.record(api.backend.me(), api.backend.name(), stats, state);
     }
 }
 
