@@ -323,8 +323,10 @@ fn lost_lock_stops_children_of_shell() {
 #[test]
 fn killed_holder_stops_its_command() {
     let (_dir, node) = Node::standalone(&[]);
-    let mut holder =
-        spawn_holder(&node, &[], "(trap '' TERM; sleep 120; echo survived >&2) && true");
+    let job = "(trap '' TERM; sleep 120; echo survived >&2) && true";
+    let mut holder = spawn_holder(&node, &["--ttl", "6s"], job);
+    // The watchdog needs the command's id, so it starts a moment after the command.
+    wait_for_renewal(&node);
     holder.kill().expect("the process is ours");
     // This waits until the command has closed stderr too.
     let output = holder.wait_with_output().expect("it ends");
