@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::Either;
 use stator_core::access::Denied;
-use stator_core::admission::Origin;
+use stator_core::admission::{Class, Origin, UserId};
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminRequest, AdminResult};
 use stator_core::object::context::{ContextError, SealedContext};
@@ -34,28 +34,35 @@ pub type BackendFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// The future of an operation's result. With a real node, it needs no allocation.
 pub type OperationFuture<'a> = Either<ResponseFuture<'a>, BackendFuture<'a, ClientResult>>;
 
-/// A node as its APIs see it.
-///
-/// Dropping a returned future only stops waiting: a write that was sent still proceeds.
-pub trait Backend: Send + Sync + 'static {
-    /// Sends an operation to its key's shard, which responds within `timeout`. It is never shed.
-    fn request(&self, operation: Operation, timeout: Duration) -> OperationFuture<'_>;
+/// The origin of the operations that no client request has to be admitted for. They are never shed.
+pub(crate) const BACKGROUND: Origin = Origin { user: UserId(0), class: Class::Continuation };
 
-    /// Like [`Self::request`], but `origin` decides how the operation waits for its turn.
-    fn request_from(
-        &self,
-        _origin: Origin,
-        operation: Operation,
-        timeout: Duration,
-    ) -> OperationFuture<'_> {
-        self.request(operation, timeout)
-    }
+/// The facts about a node. They are the same for all clients, so each route checks who may see them.
+pub trait NodeInfo: Send + Sync + 'static {
+    fn me(&self) -> NodeId;
 
-    /// Locks `key` against this node's other clients, waiting if necessary. The default does nothing, which
-    /// suits a backend without clients of its own.
-    fn lock(&self, _key: ObjectKey) -> BackendFuture<'_, KeyLock> {
-        Box::pin(std::future::ready(Box::new(()) as KeyLock))
-    }
+    fn name(&self) -> &str;
+
+    /// The node's current view of the cluster.
+    fn view(&self) -> Arc<View>;
+
+    /// Whether the cluster has users or limits.
+    fn is_restricted(&self) -> bool;
+
+    /// Whether the node has a ring, but is no member of it.
+    fn has_left(&self) -> bool;
+
+    fn readiness(&self) -> Readiness;
+
+    fn service_level(&self) -> ServiceLevel;
+
+    /// The members that have stopped responding to requests.
+    fn silent_peers(&self) -> Vec<NodeId>;
+
+    fn stats(&self) -> NodeStats;
+
+    /// The preferred runtime for the next connection, or `None` if any will do.
+    fn runtime(&self) -> Option<Handle>;
 
     /// Whether the object's `current` context covers everything that `required` covers.
     fn has_seen(
@@ -64,14 +71,29 @@ pub trait Backend: Send + Sync + 'static {
         current: Option<&SealedContext>,
         required: &SealedContext,
     ) -> Result<bool, ContextError>;
+}
+
+/// A node as its APIs see it. It checks no permissions.
+///
+/// Dropping a returned future only stops waiting: a write that was sent still proceeds.
+pub trait Backend: NodeInfo {
+    /// Sends an operation to its key's shard, which responds within `timeout`. `origin` decides how the operation
+    /// waits for its turn.
+    fn request(
+        &self,
+        origin: Origin,
+        operation: Operation,
+        timeout: Duration,
+    ) -> OperationFuture<'_>;
+
+    /// Locks `key` against this node's other clients, waiting if necessary.
+    fn lock(&self, key: ObjectKey) -> BackendFuture<'_, KeyLock>;
 
     /// Sends an admin request to membership, which responds within `timeout`.
     fn admin(&self, request: AdminRequest, timeout: Duration) -> BackendFuture<'_, AdminResult>;
 
     /// Checks that a bucket exists, or that creating it would not exceed the bucket limit.
-    fn admit_bucket(&self, _bucket: &BucketName) -> Result<(), Denied> {
-        Ok(())
-    }
+    fn admit_bucket(&self, bucket: &BucketName) -> Result<(), Denied>;
 
     /// Queries the node's own shards. Shards that miss the query's timeout are omitted from the result.
     fn query(&self, query: Query) -> BackendFuture<'_, QueryResponses>;
@@ -79,53 +101,11 @@ pub trait Backend: Send + Sync + 'static {
     /// Returns up to `limit` of the busiest keys by each measure. Empty if keys are not tracked.
     fn top_keys(&self, limit: usize) -> TopKeys;
 
-    /// The node's statistics, which are empty by default.
-    fn stats(&self) -> NodeStats {
-        NodeStats::default()
-    }
-
     /// Durably records that a backup has just completed.
-    fn record_backup(&self) -> BackendFuture<'_, io::Result<()>> {
-        Box::pin(std::future::ready(Ok(())))
-    }
+    fn record_backup(&self) -> BackendFuture<'_, io::Result<()>>;
 
     /// Starts exchanging pub/sub messages with other nodes. Returns `None` if this backend can't have peers.
-    fn start_pubsub(&self, _subscribers: Arc<dyn Subscribers>) -> Option<io::Result<PubSub>> {
-        None
-    }
-
-    /// The preferred runtime for the next connection, or `None` if any will do.
-    fn runtime(&self) -> Option<Handle> {
-        None
-    }
-
-    /// The node's current view of the cluster.
-    fn view(&self) -> Arc<View>;
-
-    /// Whether the cluster has users or limits.
-    fn is_restricted(&self) -> bool {
-        self.view().access.is_restricted()
-    }
-
-    /// Whether the node has a ring, but is no member of it.
-    fn has_left(&self) -> bool {
-        self.view().has_left()
-    }
-
-    fn readiness(&self) -> Readiness;
-
-    fn service_level(&self) -> ServiceLevel {
-        ServiceLevel::Full
-    }
-
-    /// The members that have stopped responding to requests.
-    fn silent_peers(&self) -> Vec<NodeId> {
-        Vec::new()
-    }
-
-    fn me(&self) -> NodeId;
-
-    fn name(&self) -> &str;
+    fn start_pubsub(&self, subscribers: Arc<dyn Subscribers>) -> Option<io::Result<PubSub>>;
 }
 
 impl dyn Backend {

@@ -10,12 +10,13 @@ use stator_core::feed::{FeedError, FeedEvent, FeedSpec, FeedStart, OperationTag,
 use stator_core::protocol::request::{ClientResult, RequestError};
 use stator_core::ring::Ring;
 use stator_core::time::{Instant, Now};
+use stator_db::Node;
 
-use crate::backend::Backend;
 use crate::clock;
+use crate::local::LocalNode;
 
 pub(crate) struct Feed {
-    backend: Arc<dyn Backend>,
+    node: Arc<LocalNode>,
     reader: Reader,
     /// How long each operation may take.
     timeout: Duration,
@@ -25,7 +26,7 @@ pub(crate) struct Feed {
 
 impl Feed {
     pub(crate) fn new(
-        backend: Arc<dyn Backend>,
+        node: LocalNode,
         spec: FeedSpec,
         since: FeedStart,
         ring: &Ring,
@@ -34,7 +35,7 @@ impl Feed {
         let now = Now { instant: Instant::default(), wall: clock::now() };
         let reader = Reader::new(spec, since, ring, now);
         let (in_flight, started_at) = (FuturesUnordered::new(), tokio::time::Instant::now());
-        Self { backend, reader, timeout, in_flight, started_at }
+        Self { node: Arc::new(node), reader, timeout, in_flight, started_at }
     }
 
     /// See [`Reader::enable_member_events`].
@@ -74,13 +75,14 @@ impl Feed {
     }
 
     fn step(&mut self) -> Result<(), FeedError> {
-        let view = self.backend.view();
+        let view = self.node.view();
         let ring = view.ring_for_feed().ok_or(FeedError::Unreadable(RequestError::NotMember))?;
         self.reader.check_view(&view)?;
         for (tag, operation) in self.reader.step(self.now(), ring)? {
-            let (backend, timeout) = (Arc::clone(&self.backend), self.timeout);
+            let node = Arc::clone(&self.node);
+            let timeout = self.timeout;
             self.in_flight
-                .push(Box::pin(async move { (tag, backend.request(operation, timeout).await) }));
+                .push(Box::pin(async move { (tag, node.request(operation, timeout).await) }));
         }
         Ok(())
     }

@@ -13,24 +13,39 @@ use stator_core::ring::view::View;
 use stator_core::time::{Instant, WallTime};
 use stator_db::{Db, KeyLock, Node};
 
-use crate::access::Admission;
-use crate::backend::Backend;
+use crate::access::{Admission, GuardedBackend};
+use crate::backend::{BACKGROUND, Backend};
 use crate::clock;
 
-#[derive(Clone)]
+#[expect(clippy::large_enum_variant, reason = "nearly all are requests")]
 pub(crate) enum LocalNode {
     /// Serves the node's internal reads.
     Internal(Arc<dyn Backend>),
+    /// Serves a client between its requests, as a change feed needs.
+    Guarded(Arc<GuardedBackend>),
     /// Serves a single client request.
-    Request(Arc<Admission>),
+    Request(Admission),
 }
 
 impl LocalNode {
     fn backend(&self) -> &dyn Backend {
         match self {
             Self::Internal(backend) => &**backend,
-            Self::Request(admission) => &**admission.client(),
+            Self::Guarded(client) => &**client.unguarded(),
+            Self::Request(admission) => &**admission.client().unguarded(),
         }
+    }
+
+    fn client(&self) -> Option<&GuardedBackend> {
+        match self {
+            Self::Internal(_) => None,
+            Self::Guarded(client) => Some(client),
+            Self::Request(admission) => Some(admission.client()),
+        }
+    }
+
+    pub(crate) const fn admission(&self) -> Option<&Admission> {
+        if let Self::Request(admission) = self { Some(admission) } else { None }
     }
 
     /// Returns a database handle for the node's internal reads.
@@ -42,23 +57,26 @@ impl LocalNode {
 impl Node for LocalNode {
     fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientResult> {
         match self {
-            Self::Internal(backend) => backend.request(operation, timeout).boxed(),
+            Self::Internal(backend) => backend.request(BACKGROUND, operation, timeout).boxed(),
+            Self::Guarded(client) => client.request(operation, timeout).boxed(),
             Self::Request(admission) => admission.request(operation, timeout).boxed(),
         }
     }
 
     fn unrestricted(&self) -> Option<Box<dyn Node + Send>> {
-        let Self::Request(admission) = self else { return None };
-        Some(Box::new(Self::Internal(admission.client().unguarded())))
+        Some(Box::new(Self::Internal(Arc::clone(self.admission()?.client().unguarded()))))
     }
 
     fn check_value(&self, bucket: &BucketName, bytes: usize) -> Result<(), Denied> {
-        let Self::Request(admission) = self else { return Ok(()) };
+        let Some(admission) = self.admission() else { return Ok(()) };
         admission.client().check_value(bucket, bytes as u64)
     }
 
     fn enable_types(&self, timeout: Duration) -> BoxFuture<'_, AdminResult> {
-        self.backend().admin(AdminRequest::EnableTypes, timeout)
+        match self.client() {
+            Some(client) => client.admin(AdminRequest::EnableTypes, timeout).boxed(),
+            None => self.backend().admin(AdminRequest::EnableTypes, timeout),
+        }
     }
 
     fn lock(&self, key: &ObjectKey, timeout: Duration) -> BoxFuture<'_, Option<KeyLock>> {

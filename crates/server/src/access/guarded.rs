@@ -1,7 +1,8 @@
-//! A backend that enforces one client's permissions.
+//! Enforces one client's permissions.
 
 use std::io;
 use std::net::IpAddr;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,26 +10,23 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use stator_core::access::{Access, Denied, Permission, Scope};
 use stator_core::admission::{Class, Origin, UserId};
-use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminError, AdminRequest, AdminResponse, AdminResult};
-use stator_core::object::context::{ContextError, SealedContext};
 use stator_core::object::{BucketName, Key, ObjectKey};
 use stator_core::protocol::query::{Query, QueryResponse, QueryResponses};
-use stator_core::protocol::request::{NewValue, Operation, Response};
-use stator_core::ring::view::View;
+use stator_core::protocol::request::{ClientResult, NewValue, Operation, Response};
+use stator_core::protocol::status::NodeStatus;
 use stator_core::strong::{Change, Condition, Work};
-use stator_db::{KeyLock, KeyScan};
-use stator_node::{NodeStats, Readiness, ServiceLevel, TopKeys};
-use tokio::runtime::Handle;
+use stator_db::KeyScan;
+use stator_node::TopKeys;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     AccessControl, BackupStep, Caller, Credentials, InvalidCredentials, Requirement, Resource,
 };
-use crate::backend::{Backend, BackendFuture, OperationFuture};
+use crate::backend::{Backend, NodeInfo, OperationFuture};
 
 /// The node, restricted to one client's permissions. Each connection has one, and its caller changes on
-/// sign-in.
+/// sign-in. It is no [`Backend`], so a new method of that trait can't reach clients unchecked.
 pub(crate) struct GuardedBackend {
     pub(super) node: Arc<dyn Backend>,
     pub(super) control: AccessControl,
@@ -281,17 +279,17 @@ impl GuardedBackend {
         let listed_bucket = match &operation {
             Operation::List(request) if request.members.is_none() => &request.bucket,
             Operation::Keys(request) => &request.bucket,
-            _ => return self.node.request_from(origin, operation, timeout),
+            _ => return self.node.request(origin, operation, timeout),
         };
         let Some(access) = self.enforced_access() else {
-            return self.node.request_from(origin, operation, timeout);
+            return self.node.request(origin, operation, timeout);
         };
         let caller = self.caller();
         if caller.authorize(&access, Permission::List, Resource::AllKeys(listed_bucket)).is_ok() {
-            return self.node.request_from(origin, operation, timeout);
+            return self.node.request(origin, operation, timeout);
         }
         OperationFuture::Right(Box::pin(async move {
-            let mut response = self.node.request_from(origin, operation, timeout).await?;
+            let mut response = self.node.request(origin, operation, timeout).await?;
             let entries = match &mut response {
                 Response::List(page) => &mut page.entries,
                 Response::Keys(page) => &mut page.entries,
@@ -304,9 +302,75 @@ impl GuardedBackend {
         }))
     }
 
+    /// Executes an operation outside of any request, so without limits.
+    pub(crate) async fn request(&self, operation: Operation, timeout: Duration) -> ClientResult {
+        self.authorize_operation(&operation).map_err(Box::new)?;
+        self.execute(Class::Continuation, operation, timeout).await
+    }
+
+    /// See [`Backend::admin`].
+    pub(crate) async fn admin(&self, request: AdminRequest, timeout: Duration) -> AdminResult {
+        self.authorize_admin(&request).map_err(|denied| AdminError::Denied(Box::new(denied)))?;
+        let description =
+            self.control.audit().and_then(|_| super::audit::describe_change(&request));
+        let mut reply = self.node.admin(request, timeout).await;
+        if let (Some(audit), Some(description)) = (self.control.audit(), description) {
+            let error = reply.as_ref().err();
+            audit.log_change(&self.caller.load(), self.client_ip, &description, error);
+        }
+        if let (Ok(AdminResponse::Buckets { buckets, .. }), Some(access)) =
+            (&mut reply, self.enforced_access())
+        {
+            let caller = self.caller.load();
+            buckets.retain(|(name, _)| has_any_permission(&caller, &access, name));
+        }
+        reply
+    }
+
+    /// See [`Backend::query`]. No shard responds to a query that the client may not make.
+    pub(crate) async fn query(&self, query: Query) -> QueryResponses {
+        if query_permission(&query)
+            .is_some_and(|(permission, resource)| self.authorize(&[permission], resource).is_err())
+        {
+            return QueryResponses::default();
+        }
+        if matches!(query, Query::Copy(_)) {
+            self.audit_backup(BackupStep::ReadObjects);
+        }
+        let mut responses = self.node.query(query).await;
+        for response in &mut responses.received {
+            if let QueryResponse::Stored(part) = response {
+                part.buckets.retain(|bucket, _| self.can_list_all(bucket));
+            }
+        }
+        responses
+    }
+
+    /// Queries the status of the node's shards.
+    pub(crate) async fn inspect(&self) -> NodeStatus {
+        self.node.inspect().await
+    }
+
+    /// See [`Backend::top_keys`]. Only operators may see the keys.
+    pub(crate) fn top_keys(&self, limit: usize) -> TopKeys {
+        if self.allows(&[Permission::Cluster], Resource::Cluster) {
+            self.node.top_keys(limit)
+        } else {
+            TopKeys::default()
+        }
+    }
+
+    /// See [`Backend::record_backup`].
+    pub(crate) async fn record_backup(&self) -> io::Result<()> {
+        let denied = |denied| io::Error::new(io::ErrorKind::PermissionDenied, denied);
+        self.require(Requirement::Cluster(Permission::Backup)).map_err(denied)?;
+        self.audit_backup(BackupStep::Complete);
+        self.node.record_backup().await
+    }
+
     /// Returns the underlying backend, which doesn't check permissions.
-    pub(crate) fn unguarded(&self) -> Arc<dyn Backend> {
-        Arc::clone(&self.node)
+    pub(crate) const fn unguarded(&self) -> &Arc<dyn Backend> {
+        &self.node
     }
 
     pub(crate) fn audit_backup(&self, step: BackupStep) {
@@ -396,132 +460,10 @@ fn prefix_key(bucket: &BucketName, prefix: &Bytes) -> Option<ObjectKey> {
     Some(ObjectKey::new(bucket.clone(), Key::new(prefix.clone()).ok()?))
 }
 
-impl Backend for GuardedBackend {
-    fn request(&self, operation: Operation, timeout: Duration) -> OperationFuture<'_> {
-        match self.authorize_operation(&operation) {
-            Ok(()) => self.execute(Class::Continuation, operation, timeout),
-            Err(denied) => {
-                OperationFuture::Right(Box::pin(async move { Err(Box::new(denied).into()) }))
-            }
-        }
-    }
+impl Deref for GuardedBackend {
+    type Target = dyn NodeInfo;
 
-    fn lock(&self, key: ObjectKey) -> BackendFuture<'_, KeyLock> {
-        self.node.lock(key)
-    }
-
-    fn has_seen(
-        &self,
-        key: &ObjectKey,
-        current: Option<&SealedContext>,
-        required: &SealedContext,
-    ) -> Result<bool, ContextError> {
-        self.node.has_seen(key, current, required)
-    }
-
-    fn admin(&self, request: AdminRequest, timeout: Duration) -> BackendFuture<'_, AdminResult> {
-        if let Err(denied) = self.authorize_admin(&request) {
-            return Box::pin(async move { Err(AdminError::Denied(Box::new(denied))) });
-        }
-        Box::pin(async move {
-            let description =
-                self.control.audit().and_then(|_| super::audit::describe_change(&request));
-            let mut reply = self.node.admin(request, timeout).await;
-            if let (Some(audit), Some(description)) = (self.control.audit(), description) {
-                audit.log_change(
-                    &self.caller.load(),
-                    self.client_ip,
-                    &description,
-                    reply.as_ref().err(),
-                );
-            }
-            if let (Ok(AdminResponse::Buckets { buckets, .. }), Some(access)) =
-                (&mut reply, self.enforced_access())
-            {
-                let caller = self.caller.load();
-                buckets.retain(|(name, _)| has_any_permission(&caller, &access, name));
-            }
-            reply
-        })
-    }
-
-    fn query(&self, query: Query) -> BackendFuture<'_, QueryResponses> {
-        if query_permission(&query)
-            .is_some_and(|(permission, resource)| self.authorize(&[permission], resource).is_err())
-        {
-            return Box::pin(async { QueryResponses::default() });
-        }
-        if matches!(query, Query::Copy(_)) {
-            self.audit_backup(BackupStep::ReadObjects);
-        }
-        Box::pin(async move {
-            let mut responses = self.node.query(query).await;
-            for response in &mut responses.received {
-                if let QueryResponse::Stored(part) = response {
-                    part.buckets.retain(|bucket, _| self.can_list_all(bucket));
-                }
-            }
-            responses
-        })
-    }
-
-    fn top_keys(&self, limit: usize) -> TopKeys {
-        match self.enforced_access() {
-            Some(access)
-                if self
-                    .caller
-                    .load()
-                    .authorize(&access, Permission::Cluster, Resource::Cluster)
-                    .is_err() =>
-            {
-                TopKeys::default()
-            }
-            _ => self.node.top_keys(limit),
-        }
-    }
-
-    fn stats(&self) -> NodeStats {
-        self.node.stats()
-    }
-
-    fn record_backup(&self) -> BackendFuture<'_, io::Result<()>> {
-        Box::pin(async move {
-            let denied = |denied| io::Error::new(io::ErrorKind::PermissionDenied, denied);
-            self.require(Requirement::Cluster(Permission::Backup)).map_err(denied)?;
-            self.audit_backup(BackupStep::Complete);
-            self.node.record_backup().await
-        })
-    }
-
-    fn runtime(&self) -> Option<Handle> {
-        self.node.runtime()
-    }
-
-    fn view(&self) -> Arc<View> {
-        self.node.view()
-    }
-
-    fn is_restricted(&self) -> bool {
-        self.node.is_restricted()
-    }
-
-    fn readiness(&self) -> Readiness {
-        self.node.readiness()
-    }
-
-    fn service_level(&self) -> ServiceLevel {
-        self.node.service_level()
-    }
-
-    fn silent_peers(&self) -> Vec<NodeId> {
-        self.node.silent_peers()
-    }
-
-    fn me(&self) -> NodeId {
-        self.node.me()
-    }
-
-    fn name(&self) -> &str {
-        self.node.name()
+    fn deref(&self) -> &Self::Target {
+        &*self.node
     }
 }

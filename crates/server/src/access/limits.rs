@@ -198,7 +198,7 @@ impl Connection for Admission {
             Step::Request | Step::LateWrite => self.client.execute(class, operation, timeout),
             Step::Check | Step::Confirmation => {
                 let origin = Origin { user: self.client.user_id(), class };
-                self.client.node.request_from(origin, operation, timeout)
+                self.client.node.request(origin, operation, timeout)
             }
         };
         let reply = response.await;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use stator_core::access::Denied;
-use stator_core::admission::{Class, Origin, UserId};
+use stator_core::admission::Origin;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminRequest, AdminResult};
 use stator_core::object::context::{ContextError, SealedContext};
@@ -17,66 +17,15 @@ use stator_db::KeyLock;
 use stator_node::{NodeHandle, NodeStats, PubSub, Readiness, ServiceLevel, Subscribers, TopKeys};
 use tokio::runtime::Handle;
 
-use super::{Backend, BackendFuture, OperationFuture};
+use super::{Backend, BackendFuture, NodeInfo, OperationFuture};
 
-impl Backend for NodeHandle {
-    fn request(&self, operation: Operation, timeout: Duration) -> OperationFuture<'_> {
-        let origin = Origin { user: UserId::default(), class: Class::Continuation };
-        Backend::request_from(self, origin, operation, timeout)
+impl NodeInfo for NodeHandle {
+    fn me(&self) -> NodeId {
+        NodeHandle::me(self)
     }
 
-    fn request_from(
-        &self,
-        origin: Origin,
-        operation: Operation,
-        timeout: Duration,
-    ) -> OperationFuture<'_> {
-        OperationFuture::Left(NodeHandle::request_from(self, origin, operation, timeout))
-    }
-
-    fn lock(&self, key: ObjectKey) -> BackendFuture<'_, KeyLock> {
-        Box::pin(async move { Box::new(self.lock_key(key).await) as KeyLock })
-    }
-
-    fn has_seen(
-        &self,
-        key: &ObjectKey,
-        current: Option<&SealedContext>,
-        required: &SealedContext,
-    ) -> Result<bool, ContextError> {
-        NodeHandle::has_seen(self, key, current, required)
-    }
-
-    fn admin(&self, request: AdminRequest, timeout: Duration) -> BackendFuture<'_, AdminResult> {
-        Box::pin(NodeHandle::admin(self, request, timeout))
-    }
-
-    fn admit_bucket(&self, bucket: &BucketName) -> Result<(), Denied> {
-        NodeHandle::admit_bucket(self, bucket)
-    }
-
-    fn query(&self, query: Query) -> BackendFuture<'_, QueryResponses> {
-        Box::pin(NodeHandle::query(self, query))
-    }
-
-    fn top_keys(&self, limit: usize) -> TopKeys {
-        NodeHandle::top(self, limit)
-    }
-
-    fn stats(&self) -> NodeStats {
-        NodeHandle::stats(self)
-    }
-
-    fn record_backup(&self) -> BackendFuture<'_, io::Result<()>> {
-        Box::pin(NodeHandle::record_backup(self))
-    }
-
-    fn start_pubsub(&self, subscribers: Arc<dyn Subscribers>) -> Option<io::Result<PubSub>> {
-        Some(NodeHandle::start_pubsub(self, subscribers))
-    }
-
-    fn runtime(&self) -> Option<Handle> {
-        NodeHandle::shard_runtime(self)
+    fn name(&self) -> &str {
+        NodeHandle::name(self)
     }
 
     fn view(&self) -> Arc<View> {
@@ -103,11 +52,59 @@ impl Backend for NodeHandle {
         NodeHandle::silent_peers(self)
     }
 
-    fn me(&self) -> NodeId {
-        NodeHandle::me(self)
+    fn stats(&self) -> NodeStats {
+        NodeHandle::stats(self)
     }
 
-    fn name(&self) -> &str {
-        NodeHandle::name(self)
+    fn runtime(&self) -> Option<Handle> {
+        NodeHandle::shard_runtime(self)
+    }
+
+    fn has_seen(
+        &self,
+        key: &ObjectKey,
+        current: Option<&SealedContext>,
+        required: &SealedContext,
+    ) -> Result<bool, ContextError> {
+        NodeHandle::has_seen(self, key, current, required)
+    }
+}
+
+impl Backend for NodeHandle {
+    fn request(
+        &self,
+        origin: Origin,
+        operation: Operation,
+        timeout: Duration,
+    ) -> OperationFuture<'_> {
+        OperationFuture::Left(NodeHandle::request_from(self, origin, operation, timeout))
+    }
+
+    fn lock(&self, key: ObjectKey) -> BackendFuture<'_, KeyLock> {
+        Box::pin(async move { Box::new(self.lock_key(key).await) as KeyLock })
+    }
+
+    fn admin(&self, request: AdminRequest, timeout: Duration) -> BackendFuture<'_, AdminResult> {
+        Box::pin(NodeHandle::admin(self, request, timeout))
+    }
+
+    fn admit_bucket(&self, bucket: &BucketName) -> Result<(), Denied> {
+        NodeHandle::admit_bucket(self, bucket)
+    }
+
+    fn query(&self, query: Query) -> BackendFuture<'_, QueryResponses> {
+        Box::pin(NodeHandle::query(self, query))
+    }
+
+    fn top_keys(&self, limit: usize) -> TopKeys {
+        NodeHandle::top(self, limit)
+    }
+
+    fn record_backup(&self) -> BackendFuture<'_, io::Result<()>> {
+        Box::pin(NodeHandle::record_backup(self))
+    }
+
+    fn start_pubsub(&self, subscribers: Arc<dyn Subscribers>) -> Option<io::Result<PubSub>> {
+        Some(NodeHandle::start_pubsub(self, subscribers))
     }
 }

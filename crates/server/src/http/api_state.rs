@@ -33,12 +33,10 @@ pub(super) type SharedApi = Arc<ApiState>;
 
 /// Per-client API state. The client's permissions apply to every request made through it.
 pub(super) struct ApiState {
-    pub(super) backend: Arc<dyn Backend>,
-    /// `backend` as its concrete type, for permission checks.
-    pub(super) client: Arc<GuardedBackend>,
+    pub(super) backend: Arc<GuardedBackend>,
     /// The request memory pool, limited to the user's share.
     pub(super) memory: Memory,
-    node: LocalNode,
+    node: Arc<LocalNode>,
     /// The request's budget, which is only enforced inside [`Self::execute`].
     budget: RequestBudget,
     common: Arc<CommonState>,
@@ -96,11 +94,10 @@ impl ApiState {
     }
 
     fn from_parts(client: GuardedBackend, common: Arc<CommonState>) -> SharedApi {
-        let client = Arc::new(client);
-        let backend: Arc<dyn Backend> = Arc::<GuardedBackend>::clone(&client);
-        let (node, memory) =
-            (LocalNode::Internal(Arc::clone(&backend)), common.config.memory.clone());
-        Arc::new(Self { backend, client, memory, node, budget: RequestBudget::default(), common })
+        let backend = Arc::new(client);
+        let node = Arc::new(LocalNode::Guarded(Arc::clone(&backend)));
+        let memory = common.config.memory.clone();
+        Arc::new(Self { backend, memory, node, budget: RequestBudget::default(), common })
     }
 
     /// Executes a request subject to the client's limits and the node's memory limit, offloading expensive
@@ -124,24 +121,23 @@ impl ApiState {
         is_next: Option<IsNext>,
         request: F,
     ) -> impl Future<Output = (T, Arc<Workspace>)> + Send + use<T, F> {
-        let admission = match &self.node {
-            LocalNode::Request(admission) => Arc::clone(admission),
-            LocalNode::Internal(_) => {
-                let arrival = arrival.unwrap_or_else(|| {
-                    let input = Input::since(&self.config.freezes, std::time::Instant::now());
-                    Arrival::new(Arc::new(input), None)
-                });
-                let timeout = self.config.request_timeout;
-                Arc::new(Admission::new(&self.client, Class::Capped, arrival, timeout))
-            }
+        let node = if self.node.admission().is_some() {
+            Arc::clone(&self.node)
+        } else {
+            let arrival = arrival.unwrap_or_else(|| {
+                let input = Input::since(&self.config.freezes, std::time::Instant::now());
+                Arrival::new(Arc::new(input), None)
+            });
+            let timeout = self.config.request_timeout;
+            let admission = Admission::new(&self.backend, Class::Capped, arrival, timeout);
+            Arc::new(LocalNode::Request(admission))
         };
-        let memory = self.client.memory_share(&self.config.memory);
+        let memory = self.backend.memory_share(&self.config.memory);
         let workspace = Workspace::new(memory.clone(), Placement::default(), is_next);
         let request = request(Arc::new(Self {
             backend: Arc::clone(&self.backend),
-            client: Arc::clone(&self.client),
             memory,
-            node: LocalNode::Request(admission),
+            node,
             budget: workspace.budget(),
             common: Arc::clone(&self.common),
         }));
@@ -150,13 +146,13 @@ impl ApiState {
 
     /// Refuses an admin change that its client may have abandoned while it sent the body.
     pub(super) fn check_arrival(&self) -> Result<(), Problem> {
-        let LocalNode::Request(admission) = &self.node else { return Ok(()) };
+        let Some(admission) = self.node.admission() else { return Ok(()) };
         admission.arrival().check(self.config.request_timeout).map_err(Problem::from_write)
     }
 
     /// Starts a deletion of all the keys in a listing.
     pub(super) fn start_bulk_delete(&self, options: DbOptions) -> BulkDelete {
-        if let LocalNode::Request(admission) = &self.node {
+        if let Some(admission) = self.node.admission() {
             admission.start_bulk_delete();
         }
         BulkDelete::start(&self.db(options))
@@ -165,7 +161,7 @@ impl ApiState {
     /// Charges the request to the rate limits as a batch. Without this call, it is charged once, at its first
     /// operation.
     pub(super) fn admit(&self, counts: impl FnOnce() -> RequestCounts) -> Result<(), Problem> {
-        let LocalNode::Request(admission) = &self.node else { return Ok(()) };
+        let Some(admission) = self.node.admission() else { return Ok(()) };
         admission.admit(counts).map_err(|denied| Problem::from(&denied))
     }
 
@@ -181,7 +177,7 @@ impl ApiState {
 
     /// A database handle with this client's permissions and budget.
     pub(super) fn db(&self, options: DbOptions) -> Db<'_> {
-        let db = Db::new(&self.node, self.config.request_timeout, self.config.max_object_bytes);
+        let db = Db::new(&*self.node, self.config.request_timeout, self.config.max_object_bytes);
         let db = db.with_budget(&self.budget).with_quorum(options.quorum);
         if let Some(timeout) = options.timeout { db.with_total_timeout(timeout) } else { db }
     }
@@ -203,7 +199,7 @@ impl ApiState {
         permissions: &[Permission],
         key: &ObjectKey,
     ) -> Result<(), Problem> {
-        self.client
+        self.backend
             .authorize(permissions, Resource::Key(key))
             .map_err(|denied| Problem::from(&denied))
     }

@@ -61,7 +61,7 @@ pub(super) async fn settings(api: SharedApi, request: Request) -> HandlerResult 
     QueryParams::parse(Target::from_request(&request).query, &[])?;
     match *request.method() {
         Method::GET | Method::HEAD => {
-            api.client.audit_backup(BackupStep::ReadUsers);
+            api.backend.audit_backup(BackupStep::ReadUsers);
             let mut users = BytesMut::new();
             proto::encode_access(&api.backend.view().access, &mut users);
             let view = api.backend.view();

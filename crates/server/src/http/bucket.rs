@@ -52,7 +52,7 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
 /// Drops a bucket. The name must be repeated in `confirm`, so that a mistyped URL can't delete data.
 async fn drop_bucket(api: &ApiState, bucket: BucketName, target: Target<'_>) -> HandlerResult {
     let params = QueryParams::parse(target.query, DROP_PARAMS)?;
-    let allowed = api.client.authorize_admin(&AdminRequest::DropBucket(bucket.clone()));
+    let allowed = api.backend.authorize_admin(&AdminRequest::DropBucket(bucket.clone()));
     allowed.map_err(|denied| Problem::from(&denied))?;
     if path::query_bytes(target.query, CONFIRM)?.as_ref() != Some(bucket.as_bytes()) {
         let name = path::encode_bucket(bucket.as_bytes());
@@ -134,8 +134,8 @@ async fn set(api: SharedApi, bucket: BucketName, request: Request) -> HandlerRes
 /// Checks that the client may create `bucket`. Operators may exceed the bucket limit, so that one team's
 /// mistake doesn't lock out other teams.
 fn authorize_create(api: &ApiState, bucket: &BucketName) -> Result<(), Denied> {
-    api.client.authorize(&[Permission::Admin], Resource::AllKeys(bucket))?;
-    if api.client.allows(&[Permission::Cluster], Resource::Cluster) {
+    api.backend.authorize(&[Permission::Admin], Resource::AllKeys(bucket))?;
+    if api.backend.allows(&[Permission::Cluster], Resource::Cluster) {
         return Ok(());
     }
     api.unguarded.admit_bucket(bucket)

@@ -31,6 +31,7 @@ use crate::http::path::{self, PREFIX, Target};
 use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::query::{DbOptions, QueryParams};
 use crate::http::{accept, body, json};
+use crate::local::LocalNode;
 use crate::memory::Workspace;
 
 pub(super) const PARAMS: &[&str] = &[PREFIX, "since", "follow", "members"];
@@ -122,7 +123,7 @@ impl ChangeStream {
         let bucket = target.bucket_after("/v1/changes/")?;
         let params = QueryParams::parse(target.query, PARAMS)?;
         let prefix = path::query_bytes(target.query, PREFIX)?.unwrap_or_default();
-        api.client.authorize_watch(&bucket, &prefix).map_err(|denied| Problem::from(&denied))?;
+        api.backend.authorize_watch(&bucket, &prefix).map_err(|denied| Problem::from(&denied))?;
         api.check_not_replaced(&bucket)?;
         let follows = params.get("follow").map_or(Ok(true), str::parse).map_err(|_| {
             Problem::new(
@@ -145,9 +146,10 @@ impl ChangeStream {
         let quality = |kind, subkind| accept::preference(request.headers(), kind, subkind);
         let is_sse = quality("text", "event-stream") > quality("application", "x-ndjson");
         api.admit(|| [(watched.bucket.clone(), 1)].into())?;
-        let (backend, timeout) = (Arc::clone(&api.backend), api.config.request_timeout);
+        let node = LocalNode::Guarded(Arc::clone(&api.backend));
+        let timeout = api.config.request_timeout;
         let (mut feed, by_member) =
-            (Feed::new(backend, watched.clone(), since, ring, timeout), params.flag("members")?);
+            (Feed::new(node, watched.clone(), since, ring, timeout), params.flag("members")?);
         if by_member {
             feed.enable_member_events();
         }

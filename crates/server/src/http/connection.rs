@@ -140,7 +140,7 @@ pub fn serve_with_limits(
         };
         let admin_limits = ConnectionLimits { max_connections: MAX_ADMIN_CONNECTIONS, ..limits };
         let (clients, admins) = tokio::join!(
-            accept(Some(listeners.clients), limits, Audience::Clients(&*api.backend)),
+            accept(Some(listeners.clients), limits, Audience::Clients(&*api.unguarded)),
             accept(listeners.admin, admin_limits, Audience::Operators)
         );
         drop((closing_tx, api));

@@ -142,7 +142,7 @@ async fn read_form(api: &ApiState, request: Request) -> Result<(Form, Reservatio
 
 /// Whether administrative forms need an admin token field, since forms can't send an `Authorization` header.
 fn needs_token(api: &ApiState) -> bool {
-    !api.config.is_loopback && !api.client.is_enforced()
+    !api.config.is_loopback && !api.backend.is_enforced()
 }
 
 fn check_token(api: &ApiState, form: &Form) -> Result<(), Problem> {

@@ -99,7 +99,7 @@ pub(super) async fn acknowledge_loss(api: SharedApi, request: Request) -> Handle
     };
     if !partitions.is_empty() {
         let action = format!("acknowledge the loss of {} partitions", partitions.len());
-        api.client.audit_change(&action);
+        api.backend.audit_change(&action);
         tracing::info!(partitions = partitions.len(), "an operator has acknowledged a loss");
     }
     let mut response = AcknowledgedLoss::default();

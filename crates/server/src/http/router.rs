@@ -197,7 +197,7 @@ impl Router {
         let intent = Intent::from_method(request.method());
         let index = usize::from(intent != Intent::Read);
         let (class, needs, anonymous) = (rule.class[index], rule.needs[index], &self.anonymous);
-        guard::check(&anonymous.config, &request, class, anonymous.client.is_enforced())?;
+        guard::check(&anonymous.config, &request, class, anonymous.backend.is_enforced())?;
         check_cluster(anonymous, request.headers())?;
         let arrival = arrival.with_deadline(deadline::parse(request.headers())?);
         // Skip authentication for probes, so that a stale token can't make a healthy node appear to have
@@ -212,7 +212,7 @@ impl Router {
                     .await?;
             &signed_in
         };
-        api.client.require(needs).map_err(|denied| Problem::from(&denied))?;
+        api.backend.require(needs).map_err(|denied| Problem::from(&denied))?;
         let is_privileged = class != RouteClass::Data || matches!(needs, Requirement::Cluster(_));
         if !is_privileged {
             check_slot(api, &client.slot)?;
@@ -247,9 +247,9 @@ fn check_cluster(api: &SharedApi, headers: &HeaderMap) -> Result<(), Problem> {
 
 /// Refuses an ordinary request on a connection that is beyond the node's limit, or its user's share.
 fn check_slot(api: &SharedApi, slot: &ConnectionSlot) -> Result<(), Problem> {
-    let detail = if slot.is_spare() && api.client.caller().user().is_some() {
+    let detail = if slot.is_spare() && api.backend.caller().user().is_some() {
         "the node has reached its limit of connections: close idle ones, or ask another node"
-    } else if !slot.claim(&api.client) {
+    } else if !slot.claim(&api.backend) {
         "this user has too many connections to the node: close idle ones, or ask another node"
     } else {
         return Ok(());

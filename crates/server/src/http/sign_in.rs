@@ -39,14 +39,14 @@ pub(super) async fn authenticate(
     } else if path.starts_with("/console")
         && let Some(session) = session(&api, headers)
     {
-        api.client.set_caller(Caller::Session(Box::new(session)));
+        api.backend.set_caller(Caller::Session(Box::new(session)));
     }
     Ok(api)
 }
 
 /// Whether requests must be told apart, for their permissions or for the audit log.
 pub(super) fn is_needed(anonymous: &SharedApi) -> bool {
-    anonymous.client.is_enforced() || anonymous.config.access.audit().is_some()
+    anonymous.backend.is_enforced() || anonymous.config.access.audit().is_some()
 }
 
 async fn check_credentials(api: &ApiState, header: &HeaderValue) -> Result<(), Problem> {
@@ -56,7 +56,7 @@ async fn check_credentials(api: &ApiState, header: &HeaderValue) -> Result<(), P
         start.eq_ignore_ascii_case(scheme.as_bytes()).then(|| rest.trim_ascii())
     };
     let result = if let Some(token) = strip_scheme("bearer ") {
-        api.client.sign_in(Credentials::Token(token)).await
+        api.backend.sign_in(Credentials::Token(token)).await
     } else {
         let pair = strip_scheme("basic ").and_then(|text| STANDARD.decode(text).ok());
         let Some(pair) = pair else {
@@ -65,7 +65,7 @@ async fn check_credentials(api: &ApiState, header: &HeaderValue) -> Result<(), P
         let colon = pair.iter().position(|&byte| byte == b':').unwrap_or(pair.len());
         let name = String::from_utf8_lossy(&pair[..colon]);
         let password = pair.get(colon + 1..).unwrap_or_default();
-        api.client.sign_in(Credentials::Password(&name, password)).await
+        api.backend.sign_in(Credentials::Password(&name, password)).await
     };
     result.map_err(|_| bad_credentials("the user, the password or the token is wrong"))
 }

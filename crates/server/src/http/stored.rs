@@ -57,7 +57,7 @@ pub(super) async fn report(api: &ApiState) -> Result<StoredBucketsDocument, Prob
     let buckets: BTreeSet<&BucketName> = view.buckets.keys().chain(counted_buckets).collect();
     let mut report =
         StoredBucketsDocument { not_asked: snapshot.unreachable.clone(), ..Default::default() };
-    for bucket in buckets.into_iter().filter(|bucket| api.client.can_list_all(bucket)) {
+    for bucket in buckets.into_iter().filter(|bucket| api.backend.can_list_all(bucket)) {
         match snapshot.bucket_usage(bucket) {
             None => report.not_counted.push(bucket.to_string()),
             Some((usage, exact)) => {

@@ -63,7 +63,7 @@ impl Call {
         let timeout = deadline.saturating_duration_since(Instant::now());
         let admission = Admission::new(&node, Class::Interactive, arrival, timeout);
         let workspace = Workspace::new(node.memory_share(&api.memory), Placement::default(), None);
-        let (local, budget) = (LocalNode::Request(Arc::new(admission)), workspace.budget());
+        let (local, budget) = (LocalNode::Request(admission), workspace.budget());
         let cx = CallContext { api: Arc::clone(&api), local, node, budget, deadline };
         let result = match workspace.run(Box::pin(async move { cx.handle(request).await })).await {
             Err(CallError::Request(RequestError::Denied(denied))) => Err(denial_error(&denied)),

@@ -1,21 +1,15 @@
-//! Implements the `Host` and `Node` traits that [`stator_redis`] needs to run one connection's commands,
-//! within the node's admission and memory limits.
+//! Runs one connection's commands as their [`Host`], within the node's admission and memory limits.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use stator_core::access::{Denied, Permission};
 use stator_core::admission::Class;
-use stator_core::membership::admin::AdminResult;
-use stator_core::object::{BucketName, ObjectKey};
-use stator_core::protocol::request::{ClientResult, Operation};
-use stator_core::ring::view::View;
-use stator_core::time::{Instant, WallTime};
-use stator_db::{Db, KeyLock, Meter, Node, Resources};
+use stator_core::object::ObjectKey;
+use stator_db::{Db, Meter, Resources};
 use stator_redis::{
     Access, AtomicStep, Client, Command, CommandResult, Failure, Host, Reply, Script,
     ScriptCommands,
@@ -36,18 +30,11 @@ const SLICED_BYTES: usize = 8 << 20;
 pub(super) struct Executor {
     api: SharedApi,
     client: Arc<GuardedBackend>,
-    local: LocalNode,
     pub(super) input: Arc<Input>,
     /// The thread placement of the connection and all its commands.
     pub(super) placement: Placement,
     started: AtomicU64,
     replied: AtomicU64,
-}
-
-/// The `Node` implementation for a single command.
-struct CommandNode<'a> {
-    executor: &'a Executor,
-    admission: Admission,
 }
 
 /// A command's memory and thread placement. The workspace is created lazily, since most commands are too
@@ -62,8 +49,7 @@ struct CommandResources {
 impl Executor {
     pub(super) fn new(api: SharedApi, client: Arc<GuardedBackend>, input: Arc<Input>) -> Self {
         let (placement, started, replied) = Default::default();
-        let local = LocalNode::Internal(Arc::<GuardedBackend>::clone(&client));
-        Self { api, client, local, input, placement, started, replied }
+        Self { api, client, input, placement, started, replied }
     }
 
     pub(super) fn execute(
@@ -76,10 +62,12 @@ impl Executor {
         let meter = self.new_meter();
         Box::pin(async move {
             let host = &*meter.resources().executor;
-            let (node, budget) = (host.node(class), meter.budget());
+            let admission = host.admission(class);
             if command.access == Access::Clears {
-                node.admission.start_bulk_delete();
+                admission.start_bulk_delete();
             }
+            let node = LocalNode::Request(admission);
+            let budget = meter.budget();
             let db = host.db(&node).with_budget(&budget);
             let result = Client { db: &db, host, database }.execute(command, &arguments).await;
             meter.resources().response(result)
@@ -90,7 +78,8 @@ impl Executor {
         let meter = self.new_meter();
         Box::pin(async move {
             let host = &*meter.resources().executor;
-            let (node, budget) = (host.node(Class::Pipelined), meter.budget());
+            let node = LocalNode::Request(host.admission(Class::Pipelined));
+            let budget = meter.budget();
             let db = host.db(&node).with_budget(&budget);
             let result = step.run(Client { db: &db, host, database }).await;
             meter.resources().response(result)
@@ -107,14 +96,13 @@ impl Executor {
         Meter::new(CommandResources { executor: self, sequence, workspace: OnceLock::new() })
     }
 
-    fn node(&self, class: Class) -> CommandNode<'_> {
+    fn admission(&self, class: Class) -> Admission {
         let arrival = Arrival::new(Arc::clone(&self.input), None);
         let timeout = self.api.config.request_timeout;
-        let admission = Admission::new(&self.client, class, arrival, timeout).in_batch();
-        CommandNode { executor: self, admission }
+        Admission::new(&self.client, class, arrival, timeout).in_batch()
     }
 
-    fn db<'a>(&self, node: &'a CommandNode<'a>) -> Db<'a> {
+    fn db<'a>(&self, node: &'a LocalNode) -> Db<'a> {
         Db::new(node, self.api.config.request_timeout, self.api.config.max_object_bytes)
     }
 }
@@ -156,44 +144,6 @@ impl Resources for CommandResources {
 
     fn yield_now(&self) -> BoxFuture<'_, ()> {
         self.workspace().yield_now()
-    }
-}
-
-impl Node for CommandNode<'_> {
-    fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientResult> {
-        self.admission.request(operation, timeout).boxed()
-    }
-
-    fn unrestricted(&self) -> Option<Box<dyn Node + Send>> {
-        Some(Box::new(LocalNode::Internal(self.executor.client.unguarded())))
-    }
-
-    fn check_value(&self, bucket: &BucketName, bytes: usize) -> Result<(), Denied> {
-        self.executor.client.check_value(bucket, bytes as u64)
-    }
-
-    fn enable_types(&self, timeout: Duration) -> BoxFuture<'_, AdminResult> {
-        self.executor.local.enable_types(timeout)
-    }
-
-    fn lock(&self, key: &ObjectKey, timeout: Duration) -> BoxFuture<'_, Option<KeyLock>> {
-        self.executor.local.lock(key, timeout)
-    }
-
-    fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()> {
-        self.executor.local.sleep(duration)
-    }
-
-    fn view(&self) -> Arc<View> {
-        self.executor.local.view()
-    }
-
-    fn wall_time(&self) -> WallTime {
-        self.executor.local.wall_time()
-    }
-
-    fn instant(&self) -> Instant {
-        self.executor.local.instant()
     }
 }
 

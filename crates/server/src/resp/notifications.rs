@@ -147,8 +147,8 @@ impl Database {
         let watched =
             FeedSpec { bucket: self.bucket.clone(), prefix: Bytes::new(), may_resume: false };
         while let Some(ring) = self.backend.view().local_ring().cloned() {
-            let backend = Arc::clone(&self.backend);
-            let mut feed = Feed::new(backend, watched.clone(), since.clone(), &ring, self.timeout);
+            let node = LocalNode::Internal(Arc::clone(&self.backend));
+            let mut feed = Feed::new(node, watched.clone(), since.clone(), &ring, self.timeout);
             let error = loop {
                 let event = feed.next().await;
                 stage.send_if_modified(|stage| stage.advance_to(Stage::Following));

@@ -15,7 +15,6 @@ use super::channels::{self, Channels, Delivery, Lagged, Subscriber, Subscription
 use super::failover::{Announcement, Failover, SWITCH_CHANNEL};
 use super::notifications::{EVENTS, Follower, Notification, Notifier};
 use crate::access::{GuardedBackend, Resource, WATCH_PERMISSIONS};
-use crate::backend::Backend;
 use crate::budget::{Budget, Lease};
 
 /// The limit for the names of one connection's subscriptions.

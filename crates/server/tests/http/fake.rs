@@ -1,10 +1,13 @@
 //! A fake node that records requests and returns scripted responses.
 
+use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use stator_core::access::Denied;
+use stator_core::admission::Origin;
 use stator_core::identity::{ActorId, ClusterId, NodeId};
 use stator_core::membership::admin::{
     AdminError, AdminRequest, AdminResponse, AdminResult, ClusterStatus,
@@ -26,8 +29,9 @@ use stator_core::ring::{Member, RegionId, Ring, Weight};
 use stator_core::time::{Stamp, WallTime};
 use stator_core::token::PartitionCount;
 use stator_core::version::Dot;
-use stator_node::{Readiness, TopKeys};
-use stator_server::backend::{Backend, BackendFuture, OperationFuture};
+use stator_db::KeyLock;
+use stator_node::{NodeStats, PubSub, Readiness, ServiceLevel, Subscribers, TopKeys};
+use stator_server::backend::{Backend, BackendFuture, NodeInfo, OperationFuture};
 use tokio::runtime::Handle;
 
 use crate::gate::Gate;
@@ -158,15 +162,45 @@ impl Fake {
     }
 }
 
-impl Backend for Fake {
-    fn request(&self, operation: Operation, timeout: Duration) -> OperationFuture<'_> {
-        OperationFuture::Right(Box::pin(async move {
-            self.gate.enter(&operation).await;
-            let response = self.handler.lock()(&operation);
-            self.operations.lock().push((operation, timeout));
-            self.gate.leave();
-            response
-        }))
+impl NodeInfo for Fake {
+    fn me(&self) -> NodeId {
+        ME
+    }
+
+    fn name(&self) -> &'static str {
+        "n1"
+    }
+
+    fn view(&self) -> Arc<View> {
+        Arc::new(self.view.lock().clone())
+    }
+
+    fn is_restricted(&self) -> bool {
+        self.view.lock().access.is_restricted()
+    }
+
+    fn has_left(&self) -> bool {
+        self.view.lock().has_left()
+    }
+
+    fn readiness(&self) -> Readiness {
+        self.readiness.lock().clone()
+    }
+
+    fn service_level(&self) -> ServiceLevel {
+        ServiceLevel::Full
+    }
+
+    fn silent_peers(&self) -> Vec<NodeId> {
+        Vec::new()
+    }
+
+    fn stats(&self) -> NodeStats {
+        NodeStats::default()
+    }
+
+    fn runtime(&self) -> Option<Handle> {
+        self.runtime.get().cloned()
     }
 
     fn has_seen(
@@ -180,11 +214,36 @@ impl Backend for Fake {
         }
         Ok(current == Some(required))
     }
+}
+
+impl Backend for Fake {
+    fn request(
+        &self,
+        _origin: Origin,
+        operation: Operation,
+        timeout: Duration,
+    ) -> OperationFuture<'_> {
+        OperationFuture::Right(Box::pin(async move {
+            self.gate.enter(&operation).await;
+            let response = self.handler.lock()(&operation);
+            self.operations.lock().push((operation, timeout));
+            self.gate.leave();
+            response
+        }))
+    }
+
+    fn lock(&self, _key: ObjectKey) -> BackendFuture<'_, KeyLock> {
+        Box::pin(std::future::ready(Box::new(()) as KeyLock))
+    }
 
     fn admin(&self, request: AdminRequest, _timeout: Duration) -> BackendFuture<'_, AdminResult> {
         let response = self.admin_handler.lock()(&request);
         self.admin_requests.lock().push(request);
         Box::pin(std::future::ready(response))
+    }
+
+    fn admit_bucket(&self, _bucket: &BucketName) -> Result<(), Denied> {
+        Ok(())
     }
 
     fn query(&self, query: Query) -> BackendFuture<'_, query::QueryResponses> {
@@ -219,24 +278,12 @@ impl Backend for Fake {
         self.top.lock().clone()
     }
 
-    fn view(&self) -> Arc<View> {
-        Arc::new(self.view.lock().clone())
+    fn record_backup(&self) -> BackendFuture<'_, io::Result<()>> {
+        Box::pin(std::future::ready(Ok(())))
     }
 
-    fn runtime(&self) -> Option<Handle> {
-        self.runtime.get().cloned()
-    }
-
-    fn readiness(&self) -> Readiness {
-        self.readiness.lock().clone()
-    }
-
-    fn me(&self) -> NodeId {
-        ME
-    }
-
-    fn name(&self) -> &'static str {
-        "n1"
+    fn start_pubsub(&self, _subscribers: Arc<dyn Subscribers>) -> Option<io::Result<PubSub>> {
+        None
     }
 }
 

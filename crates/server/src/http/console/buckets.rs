@@ -52,8 +52,8 @@ impl BucketsParams {
 /// If a bucket is selected, requires permission to list at least some of its keys.
 pub(super) fn authorize(api: &ApiState, params: &BucketsParams) -> Result<(), Problem> {
     let result = match params.bucket() {
-        Ok(Some(bucket)) => api.client.authorize(&[Permission::List], Resource::AnyKey(&bucket)),
-        _ => api.client.require(Requirement::User),
+        Ok(Some(bucket)) => api.backend.authorize(&[Permission::List], Resource::AnyKey(&bucket)),
+        _ => api.backend.require(Requirement::User),
     };
     result.map_err(|denied| Problem::from(&denied))
 }

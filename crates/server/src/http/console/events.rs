@@ -32,7 +32,7 @@ const STREAM_LIFETIME: Duration = Duration::from_mins(30);
 
 /// `GET /console/events/…`: streams a page's live updates.
 pub(super) fn handle(api: SharedApi, page: Page) -> HandlerResult {
-    let client = &api.client;
+    let client = &api.backend;
     let audience = if client.allows(&[Permission::Cluster], Resource::Cluster) {
         Audience::Administrators
     } else {

@@ -117,7 +117,7 @@ pub(in crate::http) async fn home(api: SharedApi, request: Request) -> HandlerRe
         layout::see_other("/console")
     } else {
         let needs = Requirement::Cluster(Permission::Monitor);
-        api.client.require(needs).map_err(|denied| Problem::from(&denied))?;
+        api.backend.require(needs).map_err(|denied| Problem::from(&denied))?;
         let mut response = Response::new(Body::from(plain_summary(&api).await));
         let plain = HeaderValue::from_static("text/plain; charset=utf-8");
         response.headers_mut().insert(CONTENT_TYPE, plain);

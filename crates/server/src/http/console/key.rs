@@ -55,7 +55,7 @@ impl KeyParams {
 pub(super) fn authorize(api: &ApiState, params: &KeyParams) -> Result<(), Problem> {
     match params.key(api) {
         Ok(Some(key)) => api.authorize(&[Permission::Read], &key),
-        _ => api.client.require(Requirement::User).map_err(|denied| Problem::from(&denied)),
+        _ => api.backend.require(Requirement::User).map_err(|denied| Problem::from(&denied)),
     }
 }
 

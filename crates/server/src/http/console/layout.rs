@@ -123,9 +123,9 @@ fn document(title: &str, events: Option<&str>, body: &Markup) -> Markup {
 /// Renders the signed-in user and a sign-out button.
 fn user(api: &ApiState) -> Markup {
     html! {
-        @if api.client.is_enforced() {
+        @if api.backend.is_enforced() {
             form action="/console/sign-out" method="post" {
-                span class="quiet" { (api.client.caller().name()) } " "
+                span class="quiet" { (api.backend.caller().name()) } " "
                 button { "Sign out" }
             }
         }

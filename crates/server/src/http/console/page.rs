@@ -104,7 +104,7 @@ impl Page {
             | Self::Changes(_)
             | Self::Traffic(_) => Requirement::Cluster(Permission::Monitor),
         };
-        api.client.require(requirement).map_err(|denied| Problem::from(&denied))
+        api.backend.require(requirement).map_err(|denied| Problem::from(&denied))
     }
 
     pub(super) async fn content(&self, api: &ApiState) -> Result<Content, Problem> {

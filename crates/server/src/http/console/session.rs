@@ -43,8 +43,8 @@ pub(super) async fn sign_in(api: &ApiState, request: Request) -> HandlerResult {
     } else {
         Credentials::Password(user, secret.as_bytes())
     };
-    let result = api.client.sign_in(credentials).await;
-    let pass = match (&result, &*api.client.caller()) {
+    let result = api.backend.sign_in(credentials).await;
+    let pass = match (&result, &*api.backend.caller()) {
         (Ok(()), Caller::Operator) => Claims::Operator,
         (Ok(()), Caller::User(name, Some(id))) => Claims::User(name.clone(), *id),
         _ => {
@@ -53,7 +53,7 @@ pub(super) async fn sign_in(api: &ApiState, request: Request) -> HandlerResult {
     };
     let access = Arc::clone(&api.backend.view().access);
     let can_monitor =
-        api.client.caller().authorize(&access, Permission::Monitor, Resource::Cluster).is_ok();
+        api.backend.caller().authorize(&access, Permission::Monitor, Resource::Cluster).is_ok();
     let landing_page = if can_monitor { "/console" } else { "/console/key" };
     let next = form.get("next").filter(|next| is_console_url(next) && *next != "/console");
     let next = next.unwrap_or(landing_page);
@@ -126,7 +126,7 @@ fn page(api: &ApiState, next: Option<&str>, failed_user: Option<&str>) -> Respon
         @if failed_user.is_some() {
             p class="notice bad" role="alert" { "The user, the password or the token is wrong." }
         }
-        @if !api.client.is_enforced() {
+        @if !api.backend.is_enforced() {
             p class="notice" { "This cluster has no users, so nobody has to sign in. " a href="/console" { "Go to the console" } }
         }
         form class="grid" action="/console/sign-in" method="post" {

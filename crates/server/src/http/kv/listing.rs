@@ -67,10 +67,10 @@ pub(super) async fn handle(
     api.check_not_replaced(&bucket)?;
     let (prefix, with_values) = (path::query_bytes(target.query, PREFIX)?, params.flag("values")?);
     if with_values {
-        let allowed = api.client.authorize_watch(&bucket, &prefix.clone().unwrap_or_default());
+        let allowed = api.backend.authorize_watch(&bucket, &prefix.clone().unwrap_or_default());
         allowed.map_err(|denied| Problem::from(&denied))?;
     }
-    let is_filtered = !api.client.allows_prefix(
+    let is_filtered = !api.backend.allows_prefix(
         &[Permission::List],
         &bucket,
         &prefix.clone().unwrap_or_default(),
@@ -141,7 +141,7 @@ impl Order {
             let after = after.map(cursor::decode_key).transpose()?;
             let mut scan = KeyScan::new(bucket.clone(), prefix.unwrap_or_default(), after)
                 .within(bounds.unwrap_or_default());
-            api.client.restrict_scan(&mut scan, &bucket);
+            api.backend.restrict_scan(&mut scan, &bucket);
             return Ok(Self::Key(scan));
         }
         if needs_key_order {

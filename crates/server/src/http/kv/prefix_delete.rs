@@ -78,10 +78,10 @@ impl PrefixDelete {
             return Err(Problem::new(kind::QUERY_INVALID, detail));
         }
         let allowed =
-            api.client.authorize_prefix(&[Permission::List, Permission::Delete], &bucket, &prefix);
+            api.backend.authorize_prefix(&[Permission::List, Permission::Delete], &bucket, &prefix);
         allowed.map_err(|denied| Problem::from(&denied))?;
         api.check_not_replaced(&bucket)?;
-        api.client.audit_prefix_delete(&bucket, &prefix);
+        api.backend.audit_prefix_delete(&bucket, &prefix);
         let scan = KeyScan::new(bucket, prefix, None);
         let deletion = api.start_bulk_delete(options);
         Ok(Self {
@@ -142,9 +142,9 @@ impl PrefixDelete {
             self.keys.last().filter(|_| batch.len() < BATCH_SIZE)
         {
             let result = if batch.is_empty() && started_at.elapsed() > MAX_YIELD_TIME {
-                self.api.client.charge_requests(|| [(key.bucket().clone(), 1)].into())
+                self.api.backend.charge_requests(|| [(key.bucket().clone(), 1)].into())
             } else {
-                self.api.client.charge_bulk_request(key.bucket())
+                self.api.backend.charge_bulk_request(key.bucket())
             };
             match result {
                 Err(Denied::RateLimited { .. }) if batch.is_empty() => {

@@ -81,7 +81,7 @@ impl MetricsSnapshot {
                 .into_stored(),
             cluster,
             responses: api.requests.responses(),
-            failed_sign_ins: api.client.failed_sign_ins(),
+            failed_sign_ins: api.backend.failed_sign_ins(),
             certificate_expires: api.config.tls.expires(),
             process: Process::read(),
             taken_at: clock::now(),

@@ -9,6 +9,7 @@ use stator_core::protocol::stored::StorageUsage;
 use stator_core::quorum::QuorumSettings;
 use tokio::time::Instant;
 
+use crate::backend::BACKGROUND;
 use crate::http::api_state::ApiState;
 
 const PAGE_SIZE: u32 = 1000;
@@ -46,7 +47,7 @@ pub(super) async fn measure(
     // Bypass access control: permission to list a key is enough to see its size, even without read
     // permission.
     while let Ok(Response::List(page)) =
-        api.unguarded.request(Operation::List(Box::new(request.clone())), timeout).await
+        api.unguarded.request(BACKGROUND, Operation::List(Box::new(request.clone())), timeout).await
     {
         bytes += page.entries.iter().map(|row| row.key.counted_bytes() + row.bytes).sum::<u64>();
         request.after = page.next;

@@ -31,13 +31,13 @@ pub(super) fn forms(api: &ApiState, bucket: &BucketName, params: &Form) -> Resul
     let ((bucket_form, name), (prefix_form, prefix_text)) =
         (form::encode_name(bucket.as_bytes()), form::encode_name(&prefix));
     let may_delete =
-        !prefix.is_empty() && api.client.allows(&[Permission::Delete], Resource::AnyKey(bucket));
+        !prefix.is_empty() && api.backend.allows(&[Permission::Delete], Resource::AnyKey(bucket));
     let may_drop = prefix.is_empty()
-        && api.client.allows(&[Permission::Admin, Permission::Delete], Resource::AllKeys(bucket));
+        && api.backend.allows(&[Permission::Admin, Permission::Delete], Resource::AllKeys(bucket));
     let is_weak = |database| !api.backend.view().is_strong_database(database);
     let may_convert = prefix.is_empty()
         && bucket.redis_database().is_some_and(is_weak)
-        && api.client.allows(&[Permission::Cluster], Resource::Cluster);
+        && api.backend.allows(&[Permission::Cluster], Resource::Cluster);
     let form = |action: &str, summary: &str, confirm: Option<&str>| {
         html! {
             details {

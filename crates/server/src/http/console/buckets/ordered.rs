@@ -23,7 +23,7 @@ pub(super) async fn content(
     let after = form.get("after").map(cursor::decode_key).transpose()?;
     let (mut scan, db) =
         (KeyScan::new(bucket.clone(), prefix.clone(), after), api.db(DbOptions::default()));
-    api.client.restrict_scan(&mut scan, bucket);
+    api.backend.restrict_scan(&mut scan, bucket);
     let mut keys = KeyPage::new(KeyFilter::default());
     while keys.next.is_none() && !scan.is_done() {
         for entry in

@@ -48,7 +48,7 @@ async fn execute(api: &ApiState, form: &Form) -> Result<&'static str, Problem> {
 fn authorize(api: &ApiState, form: &Form) -> Result<(), Problem> {
     // If users exist, their permissions apply instead of the token.
     let requirement = Requirement::Cluster(Permission::Cluster);
-    api.client.require(requirement).map_err(|denied| Problem::from(&denied))?;
+    api.backend.require(requirement).map_err(|denied| Problem::from(&denied))?;
     check_token(api, form)
 }
 
