@@ -21,4 +21,4 @@ mod conflict;
 mod guard;
 
 pub use age::{InputAge, Reading};
-pub use guard::{Connection, InputGuard, Step};
+pub use guard::{Connection, Ending, InputGuard, Running, Step};

@@ -85,6 +85,11 @@ impl Db<'_> {
         Box::pin(self.load_full_value(key, reply)).await
     }
 
+    /// The first operation of [`Self::get`]. It is the only one unless the object has entries.
+    pub const fn get_operation(&self, key: ObjectKey) -> Operation {
+        Operation::Get { key, quorum: self.quorum, with_context: true, members: None }
+    }
+
     /// Reads an object's own row. As after [`Self::get`], the context lists the members of a small collection.
     pub async fn get_head(&self, key: &ObjectKey) -> Result<GetResponse, Error> {
         if key.bucket().is_strong() {

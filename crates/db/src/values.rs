@@ -4,7 +4,7 @@ use bytes::Bytes;
 use stator_core::feature::Feature;
 use stator_core::object::{Content, Metadata, ObjectKey, ObjectState, Value};
 use stator_core::protocol::request::{
-    GetResponse, NewValue, Operation, Precedence, RequestError, Response, StrongOutcome,
+    GetResponse, NewValue, Operation, Precedence, PutRequest, RequestError, Response, StrongOutcome,
 };
 use stator_core::strong::{Change, Condition, Refusal, Revision, Write};
 use stator_core::time::WallTime;
@@ -62,7 +62,7 @@ impl Db<'_> {
         self.check_quorum(key)?;
         let scope = self.budget.scope();
         let db = self.with_budget(&scope);
-        let (value, seen) = match db.read(|| self.read_operation(key, true)).await? {
+        let (value, seen) = match db.read(|| self.read_operation(key.clone(), true)).await? {
             Response::Get(reply) if is_typed(&reply.state) => {
                 Box::pin(db.find_typed(key, *reply)).await?
             }
@@ -85,16 +85,32 @@ impl Db<'_> {
     /// budget is dropped.
     pub async fn value(&self, key: &ObjectKey) -> Result<Option<Value>, Error> {
         self.check_quorum(key)?;
-        match self.read(|| self.read_operation(key, false)).await? {
-            Response::Get(reply) if is_typed(&reply.state) => {
-                Ok(Box::pin(self.find_typed(key, *reply)).await?.0)
+        let response = self.read(|| self.value_operation(key.clone())).await?;
+        match self.plain_value(response) {
+            Ok(value) => Ok(value),
+            Err(Response::Get(reply)) => Ok(Box::pin(self.find_typed(key, *reply)).await?.0),
+            Err(_) => Err(Error::UnexpectedResponse),
+        }
+    }
+
+    /// The first operation of [`Self::value`].
+    #[inline]
+    pub fn value_operation(&self, key: ObjectKey) -> Operation {
+        self.read_operation(key, false)
+    }
+
+    /// The value that [`Self::value_operation`] has read. Returns the response if it isn't enough, as for a set.
+    #[inline]
+    pub fn plain_value(&self, response: Response) -> Result<Option<Value>, Response> {
+        match response {
+            Response::Get(mut reply) if !is_typed(&reply.state) => {
+                Ok(take_newest(&mut reply.state, || self.now()))
             }
-            Response::Get(mut reply) => Ok(take_newest(&mut reply.state, || self.now())),
-            Response::Strong(response) => match response.outcome {
+            Response::Strong(strong) => match strong.outcome {
                 StrongOutcome::State(state) => Ok(state.content.into_value()),
-                _ => Err(Error::UnexpectedResponse),
+                _ => Err(Response::Strong(strong)),
             },
-            _ => Err(Error::UnexpectedResponse),
+            response => Err(response),
         }
     }
 
@@ -108,20 +124,33 @@ impl Db<'_> {
         Ok(is_typed(&db.get_row(key.clone()).await?.state))
     }
 
-    fn read_operation(&self, key: &ObjectKey, with_context: bool) -> Operation {
+    #[inline]
+    fn read_operation(&self, key: ObjectKey, with_context: bool) -> Operation {
         if key.bucket().is_strong() {
-            return strong::read_operation(key);
+            return strong::read_operation(&key);
         }
-        Operation::Get { key: key.clone(), quorum: self.quorum, with_context, members: None }
+        Operation::Get { key, quorum: self.quorum, with_context, members: None }
     }
 
     /// Stores a value without reading the key first.
     pub async fn set(&self, key: ObjectKey, bytes: Bytes, expiry: Expiry) -> Result<(), Error> {
-        let content = self.content(&key, bytes, expiry)?;
         if key.bucket().is_strong() {
-            return Box::pin(self.write_if(&key, Condition::None, content.into())).await.map(drop);
+            return Box::pin(self.set_if(&key, Condition::None, bytes, expiry)).await.map(drop);
         }
-        self.put_row(key, None, content.into(), Precedence::Newest).await.map(drop)
+        self.write_row(self.set_operation(key, bytes, expiry)?).await.map(drop)
+    }
+
+    /// The only operation of [`Self::set`] for a key that is not strong.
+    pub fn set_operation(
+        &self,
+        key: ObjectKey,
+        bytes: Bytes,
+        expiry: Expiry,
+    ) -> Result<Operation, Error> {
+        let value = self.content(&key, bytes, expiry)?.into();
+        let quorum = self.quorum;
+        let put = PutRequest { key, context: None, value, quorum, precedence: Precedence::Newest };
+        Ok(Operation::Put(Box::new(put)))
     }
 
     /// Sets a strong key if `condition` holds. Returns whether the value was written.

@@ -4,11 +4,16 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use stator_core::access::{Denied, Permission};
 use stator_core::object::{BucketName, Key, NameError, ObjectKey};
+use stator_core::protocol::request::{ClientResult, Operation};
 use stator_core::time::WallTime;
 use stator_core::types::{Document, Kind, Update};
-use stator_db::{ConfirmedReads, Db, Draft, Expiry, Lookup, UpdateOutcome, has_members};
+use stator_db::{
+    ConfirmedReads, Db, Draft, Expiry, Lookup, UNRESERVED_BYTES, UpdateOutcome, has_members,
+};
 
-use crate::{Access, Command, CommandResult, Failure, Handler, Script, ScriptCommands, database};
+use crate::{
+    Access, Command, CommandResult, Failure, Handler, Script, ScriptCommands, SimpleReply, database,
+};
 
 /// The number of keys that one command processes concurrently.
 pub(crate) const CONCURRENT_KEYS: usize = 32;
@@ -56,6 +61,31 @@ impl Client<'_> {
             return Box::pin(call.run_confirmed()).await;
         }
         call.run().await
+    }
+
+    /// The command's only operation, if it is simple. Its result belongs to [`Self::simple_reply`].
+    #[inline]
+    pub fn simple_operation(
+        self,
+        command: &'static Command,
+        arguments: &[Bytes],
+    ) -> Option<Operation> {
+        let simple = command.simple?;
+        if command.access == Access::Writes && self.db.needs_confirmed_reads() {
+            return None;
+        }
+        (simple.operation)(Call::new(self, command, arguments))
+    }
+
+    /// The reply to a simple command. A large value is left to the handler, which reserves memory for it.
+    #[inline]
+    pub fn simple_reply(self, command: &Command, result: ClientResult) -> SimpleReply {
+        let simple = command.simple.expect("the command had a simple operation");
+        match result {
+            Ok(response) if response.bytes() > UNRESERVED_BYTES => SimpleReply::Continue(response),
+            Ok(response) => (simple.reply)(self.db, response),
+            Err(error) => SimpleReply::Done(Err(stator_db::Error::from(error).into())),
+        }
     }
 
     /// Executes a command on a draft. After an error, the draft is unchanged.

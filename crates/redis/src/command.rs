@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use stator_core::access::Permission;
+use stator_core::protocol::request::{Operation, Response};
+use stator_db::Db;
 
 use crate::call::Call;
 use crate::{CommandResult, Failure, database, parse_integer};
@@ -24,6 +26,24 @@ pub struct Command {
     /// Returns whether the command reads before it writes when given these arguments, and so needs a draft in
     /// a strong database.
     pub(crate) needs_draft: fn(&[Bytes]) -> bool,
+    pub(crate) simple: Option<Simple>,
+}
+
+/// The usual case of a command that takes one operation, so that a server needs no future for it. Its handler must
+/// begin with the same operation, and give the same reply.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Simple {
+    /// Returns `None` if these arguments need the handler.
+    pub(crate) operation: fn(Call<'_>) -> Option<Operation>,
+    pub(crate) reply: fn(&Db<'_>, Response) -> SimpleReply,
+}
+
+/// What follows the operation of a simple command.
+#[derive(Debug)]
+pub enum SimpleReply {
+    Done(CommandResult),
+    /// The command's handler must run, and get this response to its first read.
+    Continue(Response),
 }
 
 /// A command's argument count. As in Redis, it includes the command name.
@@ -146,6 +166,7 @@ impl Command {
             handler: Handler::Function(function),
             is_strong_only: false,
             needs_draft: |_| false,
+            simple: None,
         }
     }
 
@@ -180,6 +201,7 @@ impl Command {
             handler,
             is_strong_only: false,
             needs_draft: |_| false,
+            simple: None,
         }
     }
 
@@ -209,6 +231,10 @@ impl Command {
 
     pub(crate) const fn draft_if(self, needs_draft: fn(&[Bytes]) -> bool) -> Self {
         Self { needs_draft, ..self }
+    }
+
+    pub(crate) const fn simple(self, simple: Simple) -> Self {
+        Self { simple: Some(simple), ..self }
     }
 
     pub const fn session(&self) -> Option<SessionCommand> {

@@ -28,6 +28,7 @@ mod transaction;
 pub use call::{Client, Host, object_key, parse_integer};
 pub use command::{
     Access, Arity, Command, Handler, KeySpec, QualifiedKey, RequiredPermissions, SessionCommand,
+    SimpleReply,
 };
 pub use commands::script::{Script, ScriptCommands, ScriptMemory, script_body};
 pub use failure::{CommandResult, Failure};

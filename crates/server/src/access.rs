@@ -48,7 +48,7 @@ use self::claims::Signer;
 pub(crate) use self::claims::{Claims, PeerScope, SESSION_TTL, Session};
 pub(crate) use self::connections::{ConnectionSlot, SPARE_CONNECTIONS};
 pub(crate) use self::guarded::{GuardedBackend, WATCH_PERMISSIONS};
-pub(crate) use self::limits::{Admission, RequestCounts};
+pub(crate) use self::limits::{Admission, RequestCounts, Submitted};
 use self::passwords::Passwords;
 pub(crate) use self::passwords::hash_password;
 use self::rate_limit::RequestRateLimiter;

@@ -82,8 +82,24 @@ pub struct InputGuard {
     unread_object: Mutex<Option<Token>>,
 }
 
+/// An operation between [`InputGuard::start`] and [`InputGuard::end`].
+#[derive(Debug)]
+pub struct Running {
+    started: Started,
+    /// A copy of a write that may wait for its turn until it is late.
+    retry: Option<Operation>,
+}
+
+/// How an operation has ended.
+#[derive(Debug)]
+pub enum Ending {
+    Done(ClientResult),
+    /// This write's turn didn't come within the timeout, so it needs [`InputGuard::write_late`].
+    Late(Operation),
+}
+
 /// The facts about an operation that are needed after it has ended.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 struct Started {
     at: Instant,
     timeout: Duration,
@@ -136,26 +152,50 @@ impl InputGuard {
         mut operation: Operation,
         timeout: Duration,
     ) -> ClientResult {
-        let mut started = Started::new(connection.instant(), &operation, timeout);
-        let mut retry = None;
-        if started.is_write {
-            let waited = self.admit(connection, &operation, started)?;
-            if waited > PROMPT_TIME && !self.spares_newer_keys.load(Ordering::Relaxed) {
-                if waited > self.request_timeout.max(timeout) {
-                    return Box::pin(self.write_late(connection, operation, timeout)).await;
-                }
-                started.max_stamp = self.limit_stamp(connection, &mut operation, Stamp::default());
+        if let Some(running) = self.start(connection, &mut operation, timeout)? {
+            let result = connection.send(Step::Request, operation, timeout).await;
+            match self.end(connection, running, result) {
+                Ending::Done(result) => return result,
+                Ending::Late(write) => operation = write,
             }
-            retry = self.is_patient.then(|| operation.clone());
-        } else {
-            started.is_probe = self.is_probe(&operation, timeout);
         }
-        match (connection.send(Step::Request, operation, timeout).await, retry) {
-            // Its turn didn't come within the timeout, so it is late now.
-            (Err(RequestError::Expired), Some(operation)) => {
-                Box::pin(self.write_late(connection, operation, timeout)).await
+        Box::pin(self.write_late(connection, operation, timeout)).await
+    }
+
+    /// Decides whether an operation may be sent. Returns `None` for a write that needs [`Self::write_late`].
+    #[inline]
+    pub fn start(
+        &self,
+        connection: &impl Connection,
+        operation: &mut Operation,
+        timeout: Duration,
+    ) -> Result<Option<Running>, RequestError> {
+        let mut started = Started::new(connection.instant(), operation, timeout);
+        if !started.is_write {
+            started.is_probe = self.is_probe(operation, timeout);
+            return Ok(Some(Running { started, retry: None }));
+        }
+        let waited = self.admit(connection, operation, started)?;
+        if waited > PROMPT_TIME && !self.spares_newer_keys.load(Ordering::Relaxed) {
+            if waited > self.request_timeout.max(timeout) {
+                return Ok(None);
             }
-            (result, _) => self.finish(connection, started, result),
+            started.max_stamp = self.limit_stamp(connection, operation, Stamp::default());
+        }
+        Ok(Some(Running { started, retry: self.is_patient.then(|| operation.clone()) }))
+    }
+
+    /// Takes the result of an operation that [`Self::start`] has let through.
+    #[inline]
+    pub fn end(
+        &self,
+        connection: &impl Connection,
+        running: Running,
+        result: ClientResult,
+    ) -> Ending {
+        match (result, running.retry) {
+            (Err(RequestError::Expired), Some(write)) => Ending::Late(write),
+            (result, _) => Ending::Done(self.finish(connection, running.started, result)),
         }
     }
 
@@ -287,7 +327,8 @@ impl InputGuard {
         max_stamp
     }
 
-    async fn write_late(
+    /// Executes a late write, unless a read shows that it would undo a newer one.
+    pub async fn write_late(
         &self,
         connection: &impl Connection,
         operation: Operation,

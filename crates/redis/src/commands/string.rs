@@ -9,23 +9,27 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
 use stator_core::access::Permission;
+use stator_core::object::Value;
+use stator_core::protocol::request::Response;
 use stator_core::strong::Condition;
 use stator_core::time::WallTime;
-use stator_db::{Expiry, Lookup, has_members};
+use stator_db::{Error, Expiry, Lookup, has_members};
 
 use super::multi_key::{UNSUPPORTED, count_changed};
 use crate::Arity::{AtLeast, Exactly};
 use crate::call::{CONCURRENT_KEYS, Call, MAX_REPLY_BYTES, is_option};
-use crate::command::REQUIRES_STRONG;
+use crate::command::{REQUIRES_STRONG, Simple};
 use crate::time::{self, TimeFormat};
-use crate::{Command, CommandResult, Failure, KeySpec, Reply, RequiredPermissions};
+use crate::{Command, CommandResult, Failure, KeySpec, Reply, RequiredPermissions, SimpleReply};
 
 const WRITE_ONLY: RequiredPermissions = RequiredPermissions::Keys(&[Permission::Write]);
 
 pub(crate) const COMMANDS: &[Command] = &[
-    Command::read("GET", Exactly(2), "Returns a value", |call| get(call).boxed()),
+    Command::read("GET", Exactly(2), "Returns a value", |call| get(call).boxed())
+        .simple(SIMPLE_GET),
     Command::write("SET", AtLeast(3), "Sets a value", |call| set(call).boxed())
         .permissions(WRITE_ONLY)
+        .simple(SIMPLE_SET)
         .draft_if(|arguments| {
             arguments.iter().skip(3).any(|arg| is_option(arg, "GET") || is_option(arg, "KEEPTTL"))
         }),
@@ -97,7 +101,19 @@ pub(super) async fn rewrite(call: Call<'_>, current: Lookup, bytes: Bytes) -> Re
 /// `GET key`.
 async fn get(call: Call<'_>) -> CommandResult {
     let Some(key) = call.key_to_read(call.arg(1))? else { return Ok(Reply::Null) };
-    match call.db.value(&key).await? {
+    string_reply(call.db.value(&key).await?)
+}
+
+const SIMPLE_GET: Simple = Simple {
+    operation: |call| Some(call.db.value_operation(call.key().ok()?)),
+    reply: |db, response| match db.plain_value(response) {
+        Ok(value) => SimpleReply::Done(string_reply(value)),
+        Err(response) => SimpleReply::Continue(response),
+    },
+};
+
+fn string_reply(value: Option<Value>) -> CommandResult {
+    match value {
         Some(value) if has_members(&value) => Err(Failure::WrongType),
         value => Ok(Reply::bulk(value.map(|value| value.bytes))),
     }
@@ -205,6 +221,20 @@ async fn set(call: Call<'_>) -> CommandResult {
     let is_set = Box::pin(call.db.set_if(&key, condition, bytes, options.expiry)).await?;
     Ok(if is_set { Reply::OK } else { Reply::Null })
 }
+
+const SIMPLE_SET: Simple = Simple {
+    operation: |call| {
+        let options = SetOptions::parse(call).ok()?;
+        if call.is_strong() || options.returns_old || options.keeps_expiry {
+            return None;
+        }
+        call.db.set_operation(call.key().ok()?, call.arg(2).clone(), options.expiry).ok()
+    },
+    reply: |_, response| match response {
+        Response::Put(_) => SimpleReply::Done(Ok(Reply::OK)),
+        _ => SimpleReply::Done(Err(Error::UnexpectedResponse.into())),
+    },
+};
 
 async fn read_and_set(call: Call<'_>, options: SetOptions) -> CommandResult {
     let (key, bytes) = (call.key()?, call.arg(2).clone());

@@ -266,6 +266,7 @@ impl GuardedBackend {
     }
 
     /// Executes an operation that [`Self::authorize_operation`] has allowed.
+    #[inline]
     pub(super) fn execute(
         &self,
         class: Class,
@@ -276,16 +277,23 @@ impl GuardedBackend {
         if let Some(audit) = self.control.audit() {
             audit.log_operation(&self.caller.load(), self.client_ip, &operation);
         }
-        let listed_bucket = match &operation {
-            Operation::List(request) if request.members.is_none() => &request.bucket,
-            Operation::Keys(request) => &request.bucket,
-            _ => return self.node.request(origin, operation, timeout),
-        };
+        match &operation {
+            Operation::List(request) if request.members.is_none() => {
+                self.list(origin, operation, timeout)
+            }
+            Operation::Keys(_) => self.list(origin, operation, timeout),
+            _ => self.node.request(origin, operation, timeout),
+        }
+    }
+
+    /// Executes a listing, and leaves out the keys that the client may not list.
+    fn list(&self, origin: Origin, operation: Operation, timeout: Duration) -> OperationFuture<'_> {
         let Some(access) = self.enforced_access() else {
             return self.node.request(origin, operation, timeout);
         };
         let caller = self.caller();
-        if caller.authorize(&access, Permission::List, Resource::AllKeys(listed_bucket)).is_ok() {
+        let all_keys = Resource::AllKeys(operation.bucket());
+        if caller.authorize(&access, Permission::List, all_keys).is_ok() {
             return self.node.request(origin, operation, timeout);
         }
         OperationFuture::Right(Box::pin(async move {

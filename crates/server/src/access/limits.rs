@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use std::ops::DerefMut;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
 use parking_lot::Mutex;
 use stator_core::access::{Denied, Limits, UserName};
 use stator_core::admission::{Class, Origin};
@@ -18,11 +20,12 @@ use stator_core::protocol::request::{
 use stator_core::ring::view::View;
 use stator_core::strong::{Change, Condition, Work};
 use stator_core::time::{self, WallTime};
-use stator_db::input::{Connection, InputAge, InputGuard, Step};
+use stator_db::input::{Connection, Ending, InputAge, InputGuard, Running, Step};
 
 use super::GuardedBackend;
 use super::guarded::has_any_permission;
 use super::rate_limit::{Demand, Priority};
+use crate::backend::OperationFuture;
 use crate::clock;
 use crate::input::Arrival;
 use crate::memory::Memory;
@@ -48,10 +51,20 @@ pub(crate) struct Admission {
     quota_decisions: Mutex<Vec<(BucketName, Result<(), Denied>)>>,
     /// The size of the strong value that the request last read.
     read_bytes: AtomicU64,
+    /// The response to the request's first read, if that was made by [`Self::submit`].
+    first_response: Option<Box<Mutex<Option<Response>>>>,
+}
+
+/// An operation that [`Admission::submit`] has sent.
+pub(crate) struct Submitted<'a> {
+    /// `None` once the operation has ended.
+    running: Option<Running>,
+    response: OperationFuture<'a>,
 }
 
 impl Admission {
     /// The client of the request may give up after `timeout` without a reply.
+    #[inline]
     pub(crate) fn new(
         client: &Arc<GuardedBackend>,
         class: Class,
@@ -72,12 +85,18 @@ impl Admission {
             rate_decision: OnceLock::new(),
             quota_decisions: Mutex::default(),
             read_bytes: AtomicU64::new(0),
+            first_response: None,
         }
     }
 
     /// Marks a request that was already counted as part of its batch.
     pub(crate) fn in_batch(self) -> Self {
         Self { is_counted: true, ..self }
+    }
+
+    /// Lets a request start again after [`Self::submit`], without repeating its read.
+    pub(crate) fn with_first_response(self, response: Response) -> Self {
+        Self { first_response: Some(Box::new(Mutex::new(Some(response)))), ..self }
     }
 
     /// Announces a flush or a deletion by prefix.
@@ -103,13 +122,66 @@ impl Admission {
 
     /// Executes an operation, subject to the client's permissions and limits.
     pub(crate) async fn request(&self, operation: Operation, timeout: Duration) -> ClientResult {
-        if self.client.node.has_left() && !self.client.is_enforced() {
+        if let Some(response) = self.first_response.as_ref().and_then(|first| first.lock().take()) {
+            assert!(!operation.is_write(), "a request starts again with the same read");
+            return Ok(response);
+        }
+        if self.client.may_have_missed_users() {
             Box::pin(self.client.confirm_no_users(timeout)).await?;
         }
-        if self.client.node.is_restricted() {
-            Box::pin(self.check(&operation)).await.map_err(Box::new)?;
+        if let Some(quota) = self.authorize(&operation)? {
+            Box::pin(self.check_quota(operation.bucket(), quota)).await.map_err(Box::new)?;
         }
         self.guard.execute(self, operation, timeout).await
+    }
+
+    /// Like [`Self::request`], but sends the operation at once, and needs no future. Returns `None` and sends nothing
+    /// if a check has to wait. `client` is [`Self::client`], borrowed for longer.
+    #[inline]
+    pub(crate) fn submit<'a>(
+        &self,
+        client: &'a GuardedBackend,
+        mut operation: Operation,
+        timeout: Duration,
+    ) -> Result<Option<Submitted<'a>>, RequestError> {
+        debug_assert!(std::ptr::eq(client, &raw const *self.client));
+        if client.may_have_missed_users() || self.authorize(&operation)?.is_some() {
+            return Ok(None);
+        }
+        let Some(running) = self.guard.start(self, &mut operation, timeout)? else {
+            return Ok(None);
+        };
+        let timeout = self.timeout_for(&operation, timeout)?;
+        let is_first = !self.has_started.swap(true, Ordering::Relaxed);
+        assert!(is_first, "only a request's first operation is submitted");
+        let response = client.execute(self.class, operation, timeout);
+        Ok(Some(Submitted { running: Some(running), response }))
+    }
+
+    /// Polls an operation that this request has submitted.
+    #[inline]
+    pub(crate) fn poll(
+        &self,
+        submitted: &mut Submitted<'_>,
+        context: &mut Context<'_>,
+    ) -> Poll<Ending> {
+        let result = ready!(submitted.response.poll_unpin(context));
+        let running = submitted.running.take().expect("an operation ends once");
+        Poll::Ready(self.guard.end(self, running, result))
+    }
+
+    /// Executes the write of an [`Ending::Late`].
+    pub(crate) async fn write_late(&self, write: Operation, timeout: Duration) -> ClientResult {
+        self.guard.write_late(self, write, timeout).await
+    }
+
+    #[inline]
+    fn timeout_for(
+        &self,
+        operation: &Operation,
+        timeout: Duration,
+    ) -> Result<Duration, RequestError> {
+        if operation.is_write() { self.arrival.write_timeout(timeout) } else { Ok(timeout) }
     }
 
     fn record(&self, response: &Response) {
@@ -131,16 +203,27 @@ impl Admission {
                     if (value.bytes.len() as u64) < self.read_bytes.load(Ordering::Relaxed)))
     }
 
-    async fn check(&self, operation: &Operation) -> Result<(), Denied> {
+    /// Checks an operation against the client's permissions and limits. Returns the size limit of its bucket, if
+    /// that remains to be checked.
+    #[inline]
+    fn authorize(&self, operation: &Operation) -> Result<Option<u64>, RequestError> {
+        if !self.client.is_restricted() {
+            return Ok(None);
+        }
+        self.check_restrictions(operation).map_err(|denied| Box::new(denied).into())
+    }
+
+    fn check_restrictions(&self, operation: &Operation) -> Result<Option<u64>, Denied> {
         self.client.authorize_operation(operation)?;
         let bucket = operation.bucket();
         let added_bytes = stored_bytes(operation).filter(|_| !self.shrinks(operation));
         self.client.check_value(bucket, added_bytes.unwrap_or(0))?;
         self.admit(|| [(bucket.clone(), 1)].into())?;
         let limits = self.client.node.view().access.limits.get(bucket).map(|(limits, _)| *limits);
-        let Some(max_bytes) = added_bytes.and(limits).and_then(|limits| limits.stored_bytes) else {
-            return Ok(());
-        };
+        Ok(added_bytes.and(limits).and_then(|limits| limits.stored_bytes))
+    }
+
+    async fn check_quota(&self, bucket: &BucketName, max_bytes: u64) -> Result<(), Denied> {
         let size = self.client.control.0.sizes.get(&*self.client.node, bucket).await;
         let decide = || match size.filter(|bytes| *bytes >= max_bytes) {
             Some(bytes) => Err(self.client.audit_limit(Denied::Full {
@@ -184,8 +267,7 @@ impl Connection for Admission {
     }
 
     async fn send(&self, step: Step, operation: Operation, timeout: Duration) -> ClientResult {
-        let timeout =
-            if operation.is_write() { self.arrival.write_timeout(timeout)? } else { timeout };
+        let timeout = self.timeout_for(&operation, timeout)?;
         let is_first = !self.has_started.swap(true, Ordering::Relaxed);
         let class = match step {
             _ if !is_first && self.is_shed.load(Ordering::Relaxed) => {
@@ -230,6 +312,11 @@ fn stored_bytes(operation: &Operation) -> Option<u64> {
 }
 
 impl GuardedBackend {
+    #[inline]
+    fn may_have_missed_users(&self) -> bool {
+        self.has_left() && !self.is_enforced()
+    }
+
     /// Asks the members whether the cluster has got its first users, perhaps with restored data. A restore doesn't
     /// wait for a node that has left. Concurrent requests share one round trip.
     async fn confirm_no_users(&self, timeout: Duration) -> Result<(), RequestError> {

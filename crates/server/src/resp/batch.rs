@@ -7,18 +7,20 @@
 //! with each small reply, and narrows to one after a large reply. It then holds about one large value.
 
 use std::collections::{HashMap, VecDeque};
+use std::future::poll_fn;
 use std::hash::BuildHasher;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, LazyLock};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use foldhash::fast::RandomState;
-use futures_util::stream::{FuturesOrdered, StreamExt};
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use smallvec::SmallVec;
 use stator_core::admission::MIN_LARGE_BYTES;
 use stator_redis::{Access, Command, CommandResult, Reply};
 
+use super::executor::Started;
 use crate::memory::Workspace;
 
 /// The maximum number of concurrent commands per connection.
@@ -70,14 +72,26 @@ impl Footprint {
     }
 }
 
+/// The future of the command with this number.
+struct Numbered(usize, InFlight);
+
+impl Future for Numbered {
+    type Output = (usize, Response);
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.1.as_mut().poll(context).map(|response| (self.0, response))
+    }
+}
+
 /// Concurrently running commands, in reply order.
 #[derive(Default)]
-pub(super) struct Batch {
-    /// Fast path for a single command, which needs neither conflict checks nor ordering.
-    single: Option<(Footprint, InFlight)>,
-    in_flight: FuturesOrdered<InFlight>,
-    /// Responses that completed while the connection was waiting for its client.
-    completed: VecDeque<Response>,
+pub(super) struct Batch<'a> {
+    /// A slot is `None` while its command is among `futures`.
+    slots: VecDeque<Option<Started<'a>>>,
+    /// The number of the command in the first slot.
+    first: usize,
+    /// The futures that run beside others. Only those that were woken are polled.
+    futures: FuturesUnordered<Numbered>,
     /// The keys that these commands access, and whether they are written.
     keys: HashMap<u64, Access, RandomState>,
     has_exclusive: bool,
@@ -86,17 +100,17 @@ pub(super) struct Batch {
     extra_width: usize,
 }
 
-impl Batch {
+impl<'a> Batch<'a> {
     pub(super) fn is_empty(&self) -> bool {
-        self.single.is_none() && self.in_flight.is_empty() && self.completed.is_empty()
+        self.slots.is_empty()
     }
 
     /// Whether a command may start while the others are running.
-    pub(super) fn can_start(&mut self, footprint: &Footprint) -> bool {
+    #[inline]
+    pub(super) fn can_start(&self, footprint: &Footprint) -> bool {
         if self.is_empty() {
             return true;
         }
-        self.spill_single();
         let conflicts = |key| match self.keys.get(key) {
             None => false,
             Some(Access::Reads) => footprint.access == Access::Writes,
@@ -104,33 +118,19 @@ impl Batch {
         };
         !self.has_exclusive
             && !touches_all_keys(footprint.access)
-            && self.in_flight.len() <= self.extra_width
+            && self.slots.len() <= self.extra_width
             && self.bytes + footprint.bytes <= MAX_BYTES
             && !footprint.keys.iter().any(conflicts)
     }
 
-    pub(super) fn add(&mut self, footprint: Footprint, command: InFlight) {
-        if self.is_empty() {
-            self.single = Some((footprint, command));
-            return;
-        }
-        self.spill_single();
-        self.push(footprint, command);
-    }
-
-    fn spill_single(&mut self) {
-        if let Some((footprint, command)) = self.single.take() {
-            self.push(footprint, command);
-        }
-    }
-
-    fn push(&mut self, footprint: Footprint, command: InFlight) {
+    #[inline]
+    pub(super) fn add(&mut self, footprint: &Footprint, command: Started<'a>) {
         self.has_exclusive |= touches_all_keys(footprint.access);
         self.bytes += footprint.bytes;
-        for key in footprint.keys {
+        for &key in &footprint.keys {
             self.keys.insert(key, footprint.access);
         }
-        self.in_flight.push_back(command);
+        self.slots.push_back(Some(command));
     }
 
     /// Adapts the width to the size of a reply.
@@ -142,37 +142,73 @@ impl Batch {
 
     /// Polls for the next response. Returns `None` once the batch is empty.
     pub(super) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Response>> {
-        if let Some((_, command)) = &mut self.single {
-            let response = ready!(command.as_mut().poll(context));
-            self.single = None;
-            return Poll::Ready(Some(response));
+        if self.is_empty() {
+            return Poll::Ready(None);
         }
-        let response = match self.completed.pop_front() {
-            None => ready!(self.in_flight.poll_next_unpin(context)),
-            completed => completed,
+        self.poll_slot(0, context);
+        if !matches!(self.slots[0], Some(Started::Done(_))) {
+            self.poll_from(1, context);
+        }
+        let is_done = |slot: &mut Option<Started<'_>>| matches!(slot, Some(Started::Done(_)));
+        let Some(Some(Started::Done(response))) = self.slots.pop_front_if(is_done) else {
+            return Poll::Pending;
         };
+        self.first = self.first.wrapping_add(1);
         if self.is_empty() {
             self.keys.clear();
-            (self.has_exclusive, self.bytes) = (false, 0);
+            self.has_exclusive = false;
+            self.bytes = 0;
         }
-        Poll::Ready(response)
+        Poll::Ready(Some(response))
+    }
+
+    /// Polls the futures, and the slots from `start` on. A large response must not wait for its turn unseen, since it
+    /// has no memory reserved.
+    #[inline]
+    fn poll_from(&mut self, start: usize, context: &mut Context<'_>) {
+        for index in start..self.slots.len() {
+            self.poll_slot(index, context);
+        }
+        while !self.futures.is_empty()
+            && let Poll::Ready(Some((number, response))) = self.futures.poll_next_unpin(context)
+        {
+            self.slots[number.wrapping_sub(self.first)] = Some(Started::Done(response));
+        }
+    }
+
+    fn poll_slot(&mut self, index: usize, context: &mut Context<'_>) {
+        let is_alone = self.slots.len() == 1;
+        let slot = &mut self.slots[index];
+        if let Some(Started::Simple(command)) = slot {
+            let Poll::Ready(ending) = command.poll(context) else { return };
+            let Some(Started::Simple(command)) = slot.take() else { unreachable!("it was polled") };
+            *slot = Some(command.finish(ending));
+        }
+        let Some(Started::Future(future)) = slot else { return };
+        if is_alone {
+            if let Poll::Ready(response) = future.as_mut().poll(context) {
+                *slot = Some(Started::Done(response));
+            }
+        } else if let Some(Started::Future(future)) = slot.take() {
+            self.futures.push(Numbered(self.first.wrapping_add(index), future));
+        }
     }
 
     pub(super) fn next(&mut self) -> impl Future<Output = Option<Response>> {
-        std::future::poll_fn(|context| self.poll_next(context))
+        poll_fn(|context| self.poll_next(context))
     }
 
     /// Drives the commands until `other` completes, buffering their responses.
     pub(super) async fn drive_until<T>(&mut self, other: impl Future<Output = T>) -> T {
-        self.spill_single();
-        let mut other = std::pin::pin!(other);
-        loop {
-            tokio::select! {
-                biased;
-                output = &mut other => return output,
-                Some(response) = self.in_flight.next() => self.completed.push_back(response),
+        let mut other = pin!(other);
+        poll_fn(|context| {
+            let output = other.as_mut().poll(context);
+            if output.is_pending() {
+                self.poll_from(0, context);
             }
-        }
+            output
+        })
+        .await
     }
 }
 

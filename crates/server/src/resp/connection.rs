@@ -37,14 +37,14 @@ use tokio::time::{sleep_until, timeout};
 use self::departure::Departure;
 use self::stream::{IoEvent, ReadMode, Stream};
 use super::RespConfig;
-use super::api_state::{ApiState, SharedApi};
+use super::api_state::ApiState;
 use super::batch::{Batch, Footprint, Response};
 use super::client::Client;
-use super::executor::Executor;
+use super::executor::{Executor, Started};
 use super::request::{ParseOutcome, Parser, Request};
 use super::subscriptions::SubscriptionEvent;
 use super::{commands, failover, permissions, rates};
-use crate::access::{Caller, ConnectionSlot, GuardedBackend, Requirement};
+use crate::access::{ConnectionSlot, Requirement};
 use crate::backend::Backend;
 use crate::input::TrackedSocket;
 use crate::listener::{self, ConnectionLimits};
@@ -113,9 +113,11 @@ pub fn serve_with_limits(
                 else {
                     return;
                 };
-                let connection = Connection::new(api, stream, slot, closing);
-                let placement = connection.executor.placement.clone();
-                if let Err(error) = placement.run(Box::pin(connection.serve())).await {
+                let executor = Arc::new(Executor::new(api, &stream));
+                let placement = executor.placement.clone();
+                let serving =
+                    async move { Connection::new(&executor, stream, slot, closing).serve().await };
+                if let Err(error) = placement.run(Box::pin(serving)).await {
                     tracing::debug!(%error, "a connection of the Redis protocol ended early");
                 }
             }
@@ -144,16 +146,16 @@ enum Flow {
 }
 
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
-struct Connection {
-    api: SharedApi,
+struct Connection<'a> {
+    api: &'a ApiState,
     stream: Stream,
     client: Client,
     parser: Parser,
     /// Received but not parsed yet.
     read_buf: BytesMut,
     write_buf: BytesMut,
-    batch: Batch,
-    executor: Arc<Executor>,
+    batch: Batch<'a>,
+    executor: &'a Arc<Executor>,
     /// The memory reserved for buffered requests and unsent replies.
     reservation: Option<Reservation>,
     stall_tracker: Arc<StallTracker>,
@@ -174,25 +176,21 @@ struct Connection {
     steps: usize,
 }
 
-impl Connection {
+impl<'a> Connection<'a> {
     fn new(
-        api: SharedApi,
+        executor: &'a Arc<Executor>,
         stream: Socket,
         slot: ConnectionSlot,
         closing: watch::Receiver<()>,
     ) -> Self {
+        let api = &*executor.api;
         let stall_tracker = StallTracker::register(&api.memory);
-        let from = stream.tcp().peer_addr().ok().map(|address| address.ip().to_canonical());
-        let access = api.config.access.clone();
-        let node = GuardedBackend::new(Arc::clone(&api.backend), access, Caller::Anonymous, from);
-        let node = Arc::new(node);
-        let input = Arc::clone(stream.input());
         let timeout = api.config.request_timeout;
         Self {
             stream: Stream::new(stream, api.limits, timeout, closing, Arc::clone(&stall_tracker)),
             stall_tracker,
-            executor: Arc::new(Executor::new(Arc::clone(&api), Arc::clone(&node), input)),
-            client: Client::new(api.next_client_id(), node),
+            executor,
+            client: Client::new(api.next_client_id(), Arc::clone(&executor.client)),
             parser: Parser::new(api.request_limits()),
             read_buf: BytesMut::new(),
             write_buf: BytesMut::new(),
@@ -211,7 +209,7 @@ impl Connection {
         }
     }
 
-    async fn serve(mut self) -> io::Result<()> {
+    async fn serve(&mut self) -> io::Result<()> {
         loop {
             if self.stream.is_closing() {
                 self.start_draining();
@@ -375,18 +373,18 @@ impl Connection {
                 self.client.transaction.enqueue(QueuedCommand { command, arguments }, max_bytes);
             return self.reply(result).await;
         }
-        if let Err(denied) = rates::count(&self.api, &mut self.client, command, &arguments) {
+        if let Err(denied) = rates::count(self.api, &mut self.client, command, &arguments) {
             return self.reply_in_order(Err(denied.into()), &arguments).await;
         }
-        self.start(command, arguments).await?;
+        self.start(database, command, arguments).await?;
         let Some(plan) = self.client.next.take() else { return Ok(()) };
         self.stream.is_mid_transaction = true;
         match plan {
             ExecPlan::Atomic(step) => {
                 // Runs exclusively, regardless of its keys.
-                let step = Arc::clone(&self.executor).run(database, step);
+                let step = Arc::clone(self.executor).run(database, step);
                 self.departure.on_write();
-                self.batch.add(Footprint::exclusive(), step);
+                self.batch.add(&Footprint::exclusive(), Started::Future(step));
             }
             ExecPlan::Mixed(plan) => Box::pin(self.execute_mixed(database, *plan)).await?,
             ExecPlan::Sequential(queued) => self.execute_in_order(queued).await?,
@@ -415,11 +413,15 @@ impl Connection {
     }
 
     /// Starts a command, first waiting for earlier commands if it conflicts with them.
-    async fn start(&mut self, command: &'static Command, arguments: Vec<Bytes>) -> io::Result<()> {
+    async fn start(
+        &mut self,
+        database: u8,
+        command: &'static Command,
+        arguments: Vec<Bytes>,
+    ) -> io::Result<()> {
         if let Some(session) = command.session() {
             return Box::pin(self.execute_session(session, command, &arguments)).await;
         }
-        let database = self.api.database(self.client.database);
         if long_writes::is_long(command, &arguments) {
             return Box::pin(self.execute_long(database, command, arguments)).await;
         }
@@ -439,10 +441,7 @@ impl Connection {
         if !matches!(command.access, Access::None | Access::Reads | Access::Scans) {
             self.departure.on_write();
         }
-        self.batch.add(
-            footprint,
-            Arc::clone(&self.executor).execute(database, command, arguments, class),
-        );
+        self.batch.add(&footprint, self.executor.start(database, command, arguments, class));
         Ok(())
     }
 
@@ -463,8 +462,8 @@ impl Connection {
         {
             return self.reply(Err(error.into())).await;
         }
-        self.spend(commands::max_steps(session, &self.api, &self.client, arguments)).await;
-        let result = commands::execute(session, &self.api, &mut self.client, arguments).await;
+        self.spend(commands::max_steps(session, self.api, &self.client, arguments)).await;
+        let result = commands::execute(session, self.api, &mut self.client, arguments).await;
         self.client.subscriptions.wait_started().await;
         self.reply(result).await
     }

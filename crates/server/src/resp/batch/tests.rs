@@ -8,16 +8,16 @@ fn footprint(access: Access, keys: &[&'static str]) -> Footprint {
     Footprint { access, keys, bytes: 1 }
 }
 
-fn add(batch: &mut Batch, footprint: Footprint) {
-    batch.add(footprint, Box::pin(std::future::ready(Ok(Reply::OK).into())));
+fn add(batch: &mut Batch<'_>, footprint: &Footprint) {
+    batch.add(footprint, Started::Done(Ok(Reply::OK).into()));
 }
 
 #[test]
 fn only_conflicting_commands_wait() {
     use Access::{Reads, Scans, Writes};
     let mut batch = Batch { extra_width: MAX_COMMANDS - 1, ..Batch::default() };
-    add(&mut batch, footprint(Writes, &["a", "b"]));
-    add(&mut batch, footprint(Reads, &["c"]));
+    add(&mut batch, &footprint(Writes, &["a", "b"]));
+    add(&mut batch, &footprint(Reads, &["c"]));
     for (next, expected) in [
         (footprint(Reads, &["a"]), false),
         (footprint(Writes, &["b"]), false),
@@ -36,7 +36,7 @@ fn only_conflicting_commands_wait() {
 fn scan_runs_exclusively() {
     let mut batch = Batch { extra_width: MAX_COMMANDS - 1, ..Batch::default() };
     assert!(batch.can_start(&footprint(Access::Scans, &[])));
-    add(&mut batch, footprint(Access::Scans, &[]));
+    add(&mut batch, &footprint(Access::Scans, &[]));
     assert!(!batch.can_start(&footprint(Access::Reads, &["a"])));
 }
 
@@ -47,12 +47,12 @@ fn batch_limits_commands_and_bytes() {
     assert!(batch.can_start(&huge), "an empty batch accepts any size");
     for _ in 0..MAX_COMMANDS {
         assert!(batch.can_start(&footprint(Access::Reads, &["a"])));
-        add(&mut batch, footprint(Access::Reads, &["a"]));
+        add(&mut batch, &footprint(Access::Reads, &["a"]));
     }
     assert!(!batch.can_start(&footprint(Access::Reads, &["a"])));
 
     let mut batch = Batch { extra_width: MAX_COMMANDS - 1, ..Batch::default() };
-    add(&mut batch, Footprint { bytes: MAX_BYTES, ..footprint(Access::Writes, &["a"]) });
+    add(&mut batch, &Footprint { bytes: MAX_BYTES, ..footprint(Access::Writes, &["a"]) });
     assert!(!batch.can_start(&footprint(Access::Reads, &["b"])));
 }
 
@@ -64,7 +64,8 @@ async fn drive_until_completes_commands() {
             tokio::task::yield_now().await;
             Ok(Reply::Integer(number))
         };
-        batch.add(footprint(Access::Reads, &["a"]), Box::pin(command.map(Response::from)));
+        let command = Started::Future(Box::pin(command.map(Response::from)));
+        batch.add(&footprint(Access::Reads, &["a"]), command);
     }
     let other = async {
         for _ in 0..10 {
@@ -84,10 +85,10 @@ async fn drive_until_completes_commands() {
 #[tokio::test]
 async fn completed_commands_do_not_conflict() {
     let mut batch = Batch { extra_width: MAX_COMMANDS - 1, ..Batch::default() };
-    add(&mut batch, footprint(Access::Writes, &["a"]));
+    add(&mut batch, &footprint(Access::Writes, &["a"]));
     assert!(batch.next().await.is_some());
     assert!(batch.next().await.is_none());
     assert!(batch.can_start(&footprint(Access::Writes, &["a"])));
-    add(&mut batch, footprint(Access::Reads, &["b"]));
+    add(&mut batch, &footprint(Access::Reads, &["b"]));
     assert!(batch.can_start(&footprint(Access::Writes, &["a"])));
 }

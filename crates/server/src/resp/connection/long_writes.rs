@@ -3,7 +3,6 @@
 
 use std::future::poll_fn;
 use std::io;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -35,7 +34,7 @@ pub(super) fn is_long(command: &Command, arguments: &[Bytes]) -> bool {
             && command.keys.extract(arguments).count() > MAX_UNWATCHED_KEYS
 }
 
-impl Connection {
+impl Connection<'_> {
     /// Executes a long write. If the client disconnects, abandons it and all later commands, and closes the
     /// connection.
     pub(super) async fn execute_long(
@@ -53,8 +52,7 @@ impl Connection {
         // timeout.
         let is_flush = command.access == Access::Clears;
         let stops_immediately = is_flush && !self.half_closes_immediately().await;
-        let mut write =
-            Arc::clone(&self.executor).execute(database, command, arguments, Class::Pipelined);
+        let mut write = self.executor.execute(database, command, arguments, Class::Pipelined);
         // The command only starts writes when polled, so a disconnect needs no separate wake-up.
         let response = poll_fn(|context| {
             // Only read ahead for flushes. Doing so for every bulk load would use too much memory.

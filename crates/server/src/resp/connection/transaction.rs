@@ -8,14 +8,15 @@ use stator_redis::{MixedPlan, QueuedCommand, Reply};
 use super::{ARGUMENT_STEPS, Connection};
 use crate::resp::batch::Response;
 
-impl Connection {
+impl Connection<'_> {
     pub(super) async fn execute_in_order(
         &mut self,
         queued: impl IntoIterator<Item = QueuedCommand>,
     ) -> io::Result<()> {
         for QueuedCommand { command, arguments } in queued {
             self.spend(arguments.len() * ARGUMENT_STEPS).await;
-            self.start(command, arguments).await?;
+            let database = self.api.database(self.client.database);
+            self.start(database, command, arguments).await?;
             self.drain_batch().await?;
         }
         Ok(())
@@ -28,7 +29,7 @@ impl Connection {
             self.reply(Ok(Reply::ArrayHeader(len))).await?;
             self.execute_in_order(before).await?;
         }
-        let Response { result, memory } = Arc::clone(&self.executor).run(database, step).await;
+        let Response { result, memory } = Arc::clone(self.executor).run(database, step).await;
         self.executor.record_reply();
         let Ok(Reply::Array(replies)) = result else {
             // Once the array header is sent, each command needs an element.
