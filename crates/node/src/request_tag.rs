@@ -67,14 +67,18 @@ impl RequestTag {
         self.parent
     }
 
+    #[inline]
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.bytes[..usize::from(self.len)]
+    }
+
     pub fn as_str(&self) -> &str {
-        let text = std::str::from_utf8(&self.bytes[..usize::from(self.len)]);
-        text.expect("a tag is made of ASCII characters")
+        std::str::from_utf8(self.as_bytes()).expect("a tag is made of ASCII characters")
     }
 
     /// Runs `work` with this tag as the current one.
-    pub async fn scope<F: Future>(self, work: F) -> F::Output {
-        CURRENT.scope(self, work).await
+    pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(self, work)
     }
 
     /// The tag of the request that the current task works on, if any.

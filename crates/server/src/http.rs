@@ -7,6 +7,7 @@
 //! api_state   state shared by all routes, including this client's access to the node
 //! body        reads a request's body, within the limits of memory and time
 //! path, query parse the raw bytes of the request's target
+//! request_headers   looks up the headers that most requests don't have
 //! kv          get, put and delete of one object; siblings; headers
 //! batch       many gets, puts and deletes in one request
 //! listing     a bucket's keys
@@ -47,6 +48,7 @@ mod peer;
 mod problem;
 mod query;
 mod replica;
+mod request_headers;
 mod requests;
 mod rescue;
 mod router;

@@ -6,16 +6,22 @@ use std::fmt;
 #[derive(Clone, Copy, Debug)]
 pub struct Hex<'a>(pub &'a [u8]);
 
+impl Hex<'_> {
+    /// Writes as many pairs of digits as fit into `text`.
+    #[inline]
+    pub fn write_to(self, text: &mut [u8]) {
+        const DIGITS: &[u8; 16] = b"0123456789abcdef";
+        for (pair, byte) in text.as_chunks_mut().0.iter_mut().zip(self.0) {
+            *pair = [byte >> 4, byte & 0x0f].map(|digit| DIGITS[usize::from(digit)]);
+        }
+    }
+}
+
 impl fmt::Display for Hex<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const DIGITS: &[u8; 16] = b"0123456789abcdef";
         for chunk in self.0.chunks(32) {
             let mut text = [0; 64];
-            for (pair, byte) in text.chunks_exact_mut(2).zip(chunk) {
-                pair.copy_from_slice(
-                    &[byte >> 4, byte & 0x0f].map(|digit| DIGITS[usize::from(digit)]),
-                );
-            }
+            Hex(chunk).write_to(&mut text);
             f.write_str(str::from_utf8(&text[..2 * chunk.len()]).map_err(|_| fmt::Error)?)?;
         }
         Ok(())

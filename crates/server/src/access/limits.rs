@@ -95,8 +95,8 @@ impl Admission {
     }
 
     /// Lets a request start again after [`Self::submit`], without repeating its read.
-    pub(crate) fn with_first_response(self, response: Response) -> Self {
-        Self { first_response: Some(Box::new(Mutex::new(Some(response)))), ..self }
+    pub(crate) fn set_first_response(&mut self, response: Response) {
+        self.first_response = Some(Box::new(Mutex::new(Some(response))));
     }
 
     /// Announces a flush or a deletion by prefix.

@@ -108,30 +108,39 @@ impl ApiState {
         is_next: Option<IsNext>,
         request: F,
     ) -> impl Future<Output = (T, Arc<Workspace>)> + Send + use<T, F> {
-        self.execute_since(None, is_next, request)
+        let node = if self.node.admission().is_some() {
+            Arc::clone(&self.node)
+        } else {
+            let input = Input::since(&self.config.freezes, std::time::Instant::now());
+            Arc::new(LocalNode::Request(self.admission(Arrival::new(Arc::new(input), None))))
+        };
+        self.execute_on(node, is_next, request)
     }
 
-    /// Like [`Self::execute`], for a request that may have waited in its socket since `arrival`.
-    pub(super) fn execute_since<
+    /// Like [`Self::execute`], for a request that has its admission.
+    pub(super) fn execute_admitted<
         T: Send + 'static,
         F: FnOnce(SharedApi) -> BoxFuture<'static, T>,
     >(
         &self,
-        arrival: Option<Arrival>,
+        admission: Admission,
+        request: F,
+    ) -> impl Future<Output = (T, Arc<Workspace>)> + Send + use<T, F> {
+        self.execute_on(Arc::new(LocalNode::Request(admission)), None, request)
+    }
+
+    /// The admission of a request that may have waited in its socket since `arrival`.
+    #[inline]
+    pub(super) fn admission(&self, arrival: Arrival) -> Admission {
+        Admission::new(&self.backend, Class::Capped, arrival, self.config.request_timeout)
+    }
+
+    fn execute_on<T: Send + 'static, F: FnOnce(SharedApi) -> BoxFuture<'static, T>>(
+        &self,
+        node: Arc<LocalNode>,
         is_next: Option<IsNext>,
         request: F,
     ) -> impl Future<Output = (T, Arc<Workspace>)> + Send + use<T, F> {
-        let node = if self.node.admission().is_some() {
-            Arc::clone(&self.node)
-        } else {
-            let arrival = arrival.unwrap_or_else(|| {
-                let input = Input::since(&self.config.freezes, std::time::Instant::now());
-                Arrival::new(Arc::new(input), None)
-            });
-            let timeout = self.config.request_timeout;
-            let admission = Admission::new(&self.backend, Class::Capped, arrival, timeout);
-            Arc::new(LocalNode::Request(admission))
-        };
         let memory = self.backend.memory_share(&self.config.memory);
         let workspace = Workspace::new(memory.clone(), Placement::default(), is_next);
         let request = request(Arc::new(Self {

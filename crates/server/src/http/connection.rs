@@ -4,9 +4,9 @@
 //! and time limits. A client that stops reading its response is disconnected ([`outbound`]). Beyond
 //! the connection limit, only probes and operators are served.
 
+mod http_socket;
 mod outbound;
 mod preamble;
-mod prefixed;
 mod service;
 mod tracked_body;
 mod upload;
@@ -28,13 +28,14 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use self::http_socket::HttpSocket;
 use self::outbound::ResponseTracker;
 use self::preamble::{Preamble, PreambleError, Version};
-use self::prefixed::Prefixed;
 use self::service::{ConnectionService, ConnectionState};
 use crate::access::ConnectionSlot;
 use crate::backend::Backend;
 use crate::http::api_state::{ApiState, SharedApi};
+use crate::http::guard::LoopbackHost;
 use crate::http::router::{Client, Router};
 use crate::http::sign_in::Peer;
 use crate::http::{HttpConfig, node};
@@ -250,8 +251,8 @@ impl Server {
             }
             Ok(Err(PreambleError::Io)) | Err(_) => return,
         };
-        self.serve_connection(preamble, stream, Client { peer, slot }, self.new_tracker(closing))
-            .await;
+        let client = Client { peer, slot, loopback_host: LoopbackHost::default() };
+        self.serve_connection(preamble, stream, client, self.new_tracker(closing)).await;
     }
 
     async fn serve_connection(
@@ -265,7 +266,7 @@ impl Server {
         let input = Arc::clone(stream.input());
         // The preamble's bytes have not been parsed yet.
         input.age().set_reading(Reading::Paused);
-        let io = TokioIo::new(Prefixed::new(buffered, stream));
+        let io = TokioIo::new(HttpSocket::new(buffered, stream, Arc::clone(&tracker)));
         let mut http1 = self.http1.clone();
         // Disable keep-alive after extracting a long target, because the start of the next request line can't
         // be found without parsing the body.

@@ -10,12 +10,13 @@ use http::{HeaderMap, HeaderName};
 
 use crate::clock;
 use crate::http::problem::{Problem, kind};
+use crate::http::request_headers::RareHeaders;
 
 pub(super) const DEADLINE: HeaderName = HeaderName::from_static("stator-deadline");
 const TIME: HeaderName = HeaderName::from_static("stator-time");
 
 pub(super) fn parse(headers: &HeaderMap) -> Result<Option<Instant>, Problem> {
-    let mut values = headers.get_all(DEADLINE).iter();
+    let mut values = headers.find_all(&DEADLINE);
     let Some(value) = values.next() else { return Ok(None) };
     let millis = value.to_str().ok().and_then(|text| text.parse::<u64>().ok());
     let Some(millis) = millis.filter(|_| values.next().is_none()) else {

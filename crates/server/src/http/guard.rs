@@ -9,6 +9,7 @@
 //! checks. A page can POST plain text or a form without a CORS preflight, so the content type proves nothing.
 
 use std::net::IpAddr;
+use std::sync::OnceLock;
 
 use http::header::{AUTHORIZATION, CONNECTION, FORWARDED, HOST, ORIGIN};
 use http::uri::Authority;
@@ -17,6 +18,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri, Version};
 use crate::access::constant_time_eq;
 use crate::http::HttpConfig;
 use crate::http::problem::{Intent, Problem, kind};
+use crate::http::request_headers::RareHeaders;
 
 /// The relation between the requesting page's site and the target, as reported by the browser.
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
@@ -34,10 +36,14 @@ pub(super) enum RouteClass {
     Admin,
 }
 
+/// The first `Host` header of a connection that named a loopback host. Later requests usually repeat it.
+#[derive(Debug, Default)]
+pub(super) struct LoopbackHost(OnceLock<Box<[u8]>>);
+
 /// Requires exactly one `Host` header (RFC 9112, 3.2). With several, the node and a proxy could pick
 /// different ones.
 pub(super) fn check_one_host<B>(request: &Request<B>) -> Result<(), Problem> {
-    let hosts = request.headers().get_all(HOST).iter().count();
+    let hosts = request.headers().iter().filter(|(name, _)| *name == HOST).count();
     let is_valid = match request.version() {
         Version::HTTP_11 => hosts == 1,
         _ => hosts < 2,
@@ -56,16 +62,17 @@ pub(super) fn check<B>(
     request: &Request<B>,
     class: RouteClass,
     has_users: bool,
+    loopback_host: &LoopbackHost,
 ) -> Result<(), Problem> {
     if class == RouteClass::Probe {
         return Ok(());
     }
     let is_write = Intent::from_method(request.method()) == Intent::Write;
     if config.is_loopback {
-        check_host(request)?;
+        check_host(request, loopback_host)?;
         check_origin(request.headers())?;
         // Any loopback origin may write. Without `Origin`, fall back to the browser's other headers.
-        let has_origin = request.headers().contains_key(ORIGIN);
+        let has_origin = request.headers().has(&ORIGIN);
         return if is_write && !has_origin { check_same_origin(request) } else { Ok(()) };
     }
     if is_write {
@@ -85,7 +92,7 @@ fn check_same_origin<B>(request: &Request<B>) -> Result<(), Problem> {
     if is_same_origin(request.headers(), authority) != Some(false) {
         return Ok(());
     }
-    let from = request.headers().get(ORIGIN).map_or("elsewhere".into(), |origin| {
+    let from = request.headers().find(&ORIGIN).map_or("elsewhere".into(), |origin| {
         format!("{:?}", String::from_utf8_lossy(origin.as_bytes()))
     });
     let detail = format!(
@@ -100,10 +107,10 @@ fn check_same_origin<B>(request: &Request<B>) -> Result<(), Problem> {
 /// host in the request target, if any.
 pub(super) fn is_same_origin(headers: &HeaderMap, authority: Option<&str>) -> Option<bool> {
     // Browsers only send this header over HTTPS or to loopback.
-    if let Some(site) = headers.get(SEC_FETCH_SITE) {
+    if let Some(site) = headers.find(&SEC_FETCH_SITE) {
         return Some(site == "same-origin" || site == "none");
     }
-    let origin = headers.get(ORIGIN)?.to_str().unwrap_or_default();
+    let origin = headers.find(&ORIGIN)?.to_str().unwrap_or_default();
     let Some((_, origin)) = origin.split_once("://") else { return Some(false) };
     // The forwarding headers can be trusted here, because a page can't set them without a CORS preflight.
     let forwarded = headers.get_all(FORWARDED_HOST).iter().filter_map(|value| value.to_str().ok());
@@ -128,13 +135,17 @@ fn host_matches(host: &str, origin: &str) -> bool {
     !host.is_empty() && host.eq_ignore_ascii_case(bare)
 }
 
-fn check_host<B>(request: &Request<B>) -> Result<(), Problem> {
+fn check_host<B>(request: &Request<B>, known: &LoopbackHost) -> Result<(), Problem> {
     if let Some(authority) = request.uri().authority() {
         require_loopback(authority.host())?;
     }
-    for value in request.headers().get_all(HOST) {
+    for (_, value) in request.headers().iter().filter(|(name, _)| *name == HOST) {
+        if known.0.get().is_some_and(|host| **host == *value.as_bytes()) {
+            continue;
+        }
         let authority = value.to_str().ok().and_then(|text| text.parse::<Authority>().ok());
         require_loopback(authority.as_ref().map_or("", Authority::host))?;
+        known.0.get_or_init(|| value.as_bytes().into());
     }
     Ok(())
 }
@@ -151,7 +162,7 @@ fn require_loopback(host: &str) -> Result<(), Problem> {
 }
 
 fn check_origin(headers: &HeaderMap) -> Result<(), Problem> {
-    for value in headers.get_all(ORIGIN) {
+    for value in headers.find_all(&ORIGIN) {
         let origin = value.to_str().ok().and_then(|text| text.parse::<Uri>().ok());
         let host = origin.as_ref().and_then(Uri::host).unwrap_or("");
         if !is_loopback(host) {

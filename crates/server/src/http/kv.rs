@@ -29,14 +29,16 @@ use crate::http::api_state::SharedApi;
 use crate::http::path::{Resource, Target};
 use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::query::{GET_PARAMS, KEYED_PARAMS, QueryParams};
+use crate::http::request_headers::RareHeaders;
 
+const ROUTE: &str = "/v1/kv/";
 const OBJECT_METHODS: &str = "GET, HEAD, PUT, POST, DELETE";
 
-/// `/v1/kv/{bucket}/{key}`, or the listing of `/v1/kv/{bucket}`. All but a plain get is boxed, since this future is
-/// copied several times.
+/// `/v1/kv/{bucket}/{key}`, or the listing of `/v1/kv/{bucket}`. Its branches are boxed, since this future is copied
+/// several times.
 pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
     let target = Target::from_request(&request);
-    let key = match target.resource("/v1/kv/", api.config.max_key_bytes) {
+    let key = match target.resource(ROUTE, api.config.max_key_bytes) {
         Ok(Resource::Bucket(bucket)) if matches!(*request.method(), Method::GET | Method::HEAD) => {
             return Box::pin(listing::handle(api, bucket, target, request.headers())).await;
         }
@@ -58,7 +60,7 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
             } else if members::is_requested(&params) {
                 Box::pin(members::handle(&api, key?, &params, request.headers())).await
             } else {
-                get::get(&api, key?, &params, request.headers()).await
+                Box::pin(get::get(&api, key?, &params, request.headers())).await
             }
         }
         Method::PUT => Box::pin(put::put(&api, key?, request)).await,
@@ -130,7 +132,7 @@ fn replicas_header(counts: ReplicaCounts, intent: Intent) -> HeaderValue {
 /// Rejects unsupported preconditions rather than ignoring them. Replicas don't agree on an order of writes,
 /// so none of them can evaluate a condition.
 fn reject_conditions(headers: &http::HeaderMap, names: &[http::HeaderName]) -> Result<(), Problem> {
-    let Some(name) = names.iter().find(|name| headers.contains_key(*name)) else { return Ok(()) };
+    let Some(name) = names.iter().find(|name| headers.has(name)) else { return Ok(()) };
     if *name == http::header::CONTENT_RANGE {
         let detail = "a put replaces the whole value: send all of it, without Content-Range";
         return Err(Problem::new(kind::UNSUPPORTED, detail));

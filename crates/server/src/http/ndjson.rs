@@ -18,6 +18,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::http::json;
 use crate::http::problem::{HandlerResult, Intent, Problem};
+use crate::http::request_headers::RareHeaders;
 
 const MEDIA_TYPE: &str = "application/x-ndjson";
 /// Requests the end mark, or confirms in a response that it will be sent.
@@ -70,7 +71,7 @@ async fn next<S: Source>(state: State<S>) -> Option<(io::Result<Bytes>, State<S>
 }
 
 pub(super) fn wants_end_mark(headers: &HeaderMap) -> bool {
-    headers.get(END_MARK).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"))
+    headers.find(&END_MARK).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"))
 }
 
 /// Appends the end mark to an NDJSON response. A failing body is aborted before the mark.

@@ -12,6 +12,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use stator_node::{LogLimit, RequestTag};
 
 use crate::http::problem::{HandlerResult, Intent};
+use crate::http::request_headers::RareHeaders;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("stator-request-id");
 const X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
@@ -39,14 +40,14 @@ impl RequestTracker {
 
     pub(super) fn tag(&self, headers: &HeaderMap) -> RequestTag {
         let from_client =
-            headers.get(X_REQUEST_ID).map(HeaderValue::as_bytes).and_then(RequestTag::parse);
-        let from_trace = || headers.get(TRACEPARENT).and_then(|value| trace_id(value.as_bytes()));
+            headers.find(&X_REQUEST_ID).map(HeaderValue::as_bytes).and_then(RequestTag::parse);
+        let from_trace = || headers.find(&TRACEPARENT).and_then(|value| trace_id(value.as_bytes()));
         let generate = || RequestTag::from_u64(self.next_id.fetch_add(1, Ordering::Relaxed));
         let tag = from_client.or_else(from_trace).unwrap_or_else(generate);
         #[cfg(feature = "otlp")]
         let tag = tag.with_parent(
             headers
-                .get(TRACEPARENT)
+                .find(&TRACEPARENT)
                 .and_then(|value| stator_node::TraceParent::parse(value.as_bytes())),
         );
         tag
@@ -55,18 +56,18 @@ impl RequestTracker {
     /// Adds the request id to the response, counts it, and logs server errors.
     pub(super) fn finish(
         &self,
-        tag: RequestTag,
+        tag: &RequestTag,
         method: &Method,
         result: HandlerResult,
     ) -> Response {
         let intent = Intent::from_method(method);
         let mut response = result.unwrap_or_else(|problem| {
             if problem.is_server_error() {
-                self.log(tag, method, problem.detail());
+                self.log(*tag, method, problem.detail());
             }
-            problem.into_response(intent, tag)
+            problem.into_response(intent, *tag)
         });
-        let id = HeaderValue::from_str(tag.as_str()).expect("a tag is plain ASCII");
+        let id = HeaderValue::from_bytes(tag.as_bytes()).expect("a tag is plain ASCII");
         response.headers_mut().insert(REQUEST_ID, id);
         self.count(response.status());
         response

@@ -14,10 +14,11 @@ use http::{HeaderMap, HeaderName, Method};
 use stator_core::access;
 use stator_db::Resources;
 
-use crate::access::{Caller, ConnectionSlot, Requirement};
+use crate::access::{Admission, Caller, ConnectionSlot, Requirement};
 use crate::http::api_state::SharedApi;
-use crate::http::guard::{self, RouteClass};
+use crate::http::guard::{self, LoopbackHost, RouteClass};
 use crate::http::problem::{HandlerResult, Intent, Problem, kind};
+use crate::http::request_headers::RareHeaders;
 use crate::http::sign_in::Peer;
 use crate::http::{
     backup, batch, body, bucket, changes, cluster, console, deadline, health, kv, locate, metrics,
@@ -45,6 +46,7 @@ struct Route {
 pub(super) struct Client {
     pub(super) peer: Peer,
     pub(super) slot: ConnectionSlot,
+    pub(super) loopback_host: LoopbackHost,
 }
 
 /// The route table: path patterns, access rule and handler. A test checks that each route is described in
@@ -122,7 +124,7 @@ const BACKUP_OR_RESTORE: AccessRule =
 
 /// A type-erased route handler, so that the surrounding code is compiled only once.
 type Handler = Arc<
-    dyn Fn(&SharedApi, Request, Arrival) -> BoxFuture<'static, (HandlerResult, Arc<Workspace>)>
+    dyn Fn(&SharedApi, Request, Admission) -> BoxFuture<'static, (HandlerResult, Arc<Workspace>)>
         + Send
         + Sync,
 >;
@@ -132,8 +134,8 @@ fn inline<F>(handler: fn(SharedApi, Request) -> F) -> Handler
 where
     F: Future<Output = HandlerResult> + Send + 'static,
 {
-    Arc::new(move |api, request, arrival| {
-        Box::pin(api.execute_since(Some(arrival), None, move |api| Box::pin(handler(api, request))))
+    Arc::new(move |api, request, admission| {
+        Box::pin(api.execute_admitted(admission, move |api| Box::pin(handler(api, request))))
     })
 }
 
@@ -143,8 +145,9 @@ where
     F: Future<Output = HandlerResult> + Send + 'static,
 {
     let inline = inline(handler);
-    Arc::new(move |api, request, arrival| {
-        let (runtime, work) = (api.runtime.clone(), inline(api, request, arrival));
+    Arc::new(move |api, request, admission| {
+        let runtime = api.runtime.clone();
+        let work = inline(api, request, admission);
         Box::pin(async move { workers::run_on(&runtime, work).await })
     })
 }
@@ -163,41 +166,49 @@ impl Router {
         Self { routes: table, fallback, anonymous: api.for_caller(Caller::Anonymous, None) }
     }
 
-    /// Handles a request within its id's scope, and converts errors to read or write problems.
+    /// Handles a request within its id's scope, and converts errors to read or write problems. It may take the
+    /// request, and leave an empty one.
     pub(super) async fn call(
         &self,
-        request: Request,
+        request: &mut Request,
         client: &Client,
         arrival: Arrival,
     ) -> Response {
-        let (method, requests) = (request.method().clone(), &self.anonymous.requests);
+        let method = request.method().clone();
+        let requests = &self.anonymous.requests;
         let tag = requests.tag(request.headers());
-        let has_deadline = request.headers().contains_key(deadline::DEADLINE);
+        let has_deadline = request.headers().has(&deadline::DEADLINE);
         let result = tag.scope(self.dispatch(request, client, arrival)).await;
-        let mut response = requests.finish(tag, &method, result);
+        let mut response = requests.finish(&tag, &method, result);
         if method == Method::HEAD {
             let length = std::mem::replace(response.body_mut(), Body::empty()).size_hint().exact();
             if let Some(length) = length {
                 response.headers_mut().entry(CONTENT_LENGTH).or_insert(length.into());
             }
         }
-        if has_deadline { deadline::with_time(response) } else { response }
+        if has_deadline {
+            response = deadline::with_time(response);
+        }
+        response
     }
 
     /// Checks the client's access, and runs the route's handler.
     async fn dispatch(
         &self,
-        mut request: Request,
+        request: &mut Request,
         client: &Client,
         arrival: Arrival,
     ) -> HandlerResult {
         let Route { rule, handler } =
             self.routes.at(request.uri().path()).map_or(&self.fallback, |route| route.value);
-        guard::check_one_host(&request)?;
+        guard::check_one_host(request)?;
         let intent = Intent::from_method(request.method());
         let index = usize::from(intent != Intent::Read);
-        let (class, needs, anonymous) = (rule.class[index], rule.needs[index], &self.anonymous);
-        guard::check(&anonymous.config, &request, class, anonymous.backend.is_enforced())?;
+        let class = rule.class[index];
+        let needs = rule.needs[index];
+        let anonymous = &self.anonymous;
+        let has_users = anonymous.backend.is_enforced();
+        guard::check(&anonymous.config, request, class, has_users, &client.loopback_host)?;
         check_cluster(anonymous, request.headers())?;
         let arrival = arrival.with_deadline(deadline::parse(request.headers())?);
         // Skip authentication for probes, so that a stale token can't make a healthy node appear to have
@@ -226,17 +237,32 @@ impl Router {
         if class == RouteClass::Admin || is_console && !request.method().is_safe() {
             arrival.check(api.config.request_timeout).map_err(Problem::from_write)?;
         }
+        let mut admission = api.admission(arrival);
+        if let Some(key) = kv::get::simple_key(api, request)
+            && let Some(response) =
+                kv::get::simple(api, &key, request.headers(), &mut admission).await?
+        {
+            return Ok(response);
+        }
         let wants_end_mark = ndjson::wants_end_mark(request.headers());
-        let (result, workspace) = handler(api, request, arrival).await;
-        let result = if wants_end_mark { result.map(ndjson::with_end_mark) } else { result };
-        reserve_for_response(result?, workspace, intent).await
+        let (result, workspace) = handler(api, std::mem::take(request), admission).await;
+        let mut response = result?;
+        if wants_end_mark {
+            response = ndjson::with_end_mark(response);
+        }
+        let bytes = body_bytes(&response);
+        if bytes > 0 && intent == Intent::Read && !workspace.try_grow(bytes) {
+            response = Box::pin(wait_for_memory(response, &workspace)).await?;
+        }
+        hold_memory(&mut response, workspace);
+        Ok(response)
     }
 }
 
 /// Refuses a request for another cluster. A client that reaches its cluster through a tunnel may discover an
 /// address such as `127.0.0.1:7411`, which leads to a local node.
 fn check_cluster(api: &SharedApi, headers: &HeaderMap) -> Result<(), Problem> {
-    let Some(expected) = headers.get(CLUSTER_HEADER) else { return Ok(()) };
+    let Some(expected) = headers.find(&CLUSTER_HEADER) else { return Ok(()) };
     if api.backend.view().ring.as_ref().is_some_and(|ring| *expected == ring.cluster.to_string()) {
         return Ok(());
     }
@@ -258,28 +284,24 @@ fn check_slot(api: &SharedApi, slot: &ConnectionSlot) -> Result<(), Problem> {
         .with_header(CONNECTION, http::HeaderValue::from_static("close")))
 }
 
-/// Keeps a response's memory reserved until the client has received it. A streamed response reserves memory
-/// as it is produced.
-async fn reserve_for_response(
-    mut response: Response,
-    workspace: Arc<Workspace>,
-    intent: Intent,
-) -> HandlerResult {
+/// The size of a response's body, or 0 if it is streamed. A stream reserves memory as it is produced.
+fn body_bytes(response: &Response) -> usize {
     let length = response.body().size_hint().exact();
-    let bytes = length.map_or(0, |bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
-    // Writes reserve memory up front, since the response must not fail after the write has happened.
-    if bytes > 0
-        && intent == Intent::Read
-        && !workspace.try_grow(bytes)
-        && !workspace.grow(bytes).await
-    {
-        return Err(body::no_memory());
-    }
+    length.map_or(0, |bytes| usize::try_from(bytes).unwrap_or(usize::MAX))
+}
+
+/// Reserves memory for the response to a read. Writes do so up front, since they must not fail afterwards.
+async fn wait_for_memory(response: Response, workspace: &Workspace) -> HandlerResult {
+    if workspace.grow(body_bytes(&response)).await { Ok(response) } else { Err(body::no_memory()) }
+}
+
+/// Keeps a response's memory reserved until the client has received it.
+fn hold_memory(response: &mut Response, workspace: Arc<Workspace>) {
+    let bytes = body_bytes(response);
     workspace.finish(bytes);
     if bytes > 0 && workspace.holds_memory() {
         response.extensions_mut().insert(ResponseMemory { _workspace: workspace });
     }
-    Ok(response)
 }
 
 async fn no_such_path(_api: SharedApi, request: Request) -> HandlerResult {

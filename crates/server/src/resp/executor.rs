@@ -86,8 +86,9 @@ impl<'a> SimpleCommand<'a> {
     }
 
     #[inline(never)]
-    fn run_handler(self: Box<Self>, first: request::Response) -> InFlight {
-        self.executor.run_handler(self.call, self.admission.with_first_response(first))
+    fn run_handler(mut self: Box<Self>, first: request::Response) -> InFlight {
+        self.admission.set_first_response(first);
+        self.executor.run_handler(self.call, self.admission)
     }
 
     #[cold]

@@ -3,7 +3,7 @@
 //! A response is sent in chunks, and each chunk written counts as progress. The stall timer runs from the
 //! start of the response until its last chunk is written, except while the server is still producing the next
 //! chunk. Tracking each response separately also covers HTTP/2, where one stream can stall on flow control
-//! while others keep the connection busy.
+//! while others keep the connection busy. Small responses aren't tracked, but a blocked socket counts as a response.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ struct Responses {
     in_flight: Vec<ResponseState>,
     /// Requests that have no response yet.
     pending_requests: usize,
-    /// The time of the last request or response.
+    /// The time of the last response.
     last_activity: Instant,
     is_evicted: bool,
 }
@@ -122,9 +122,7 @@ impl ResponseTracker {
     }
 
     pub(super) fn on_request(&self) {
-        let mut responses = self.responses.lock();
-        responses.pending_requests += 1;
-        responses.last_activity = Instant::now();
+        self.responses.lock().pending_requests += 1;
     }
 
     /// Records that a request's response is ready.

@@ -8,7 +8,7 @@
 //! - The rest of a refused request's body is drained before the response is sent ([`super::upload`]).
 //! - During shutdown, the response announces that the connection will close. So does a server error of a node
 //!   without a quorum, so that a load balancer can pick another node.
-//! - The response is sent in chunks, and their progress is tracked ([`super::outbound`]).
+//! - A large response is sent in chunks, and their progress is tracked ([`super::outbound`]).
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -29,12 +29,15 @@ use super::upload::Upload;
 use crate::http::api_state::SharedApi;
 use crate::http::body::no_memory;
 use crate::http::path::LongTarget;
+use crate::http::request_headers::RareHeaders;
 use crate::http::router::{Client, Router};
 use crate::input::{Arrival, Input, Queue};
 use crate::memory::ResponseMemory;
 
 /// Request heads larger than this must reserve memory.
 const SMALL_HEAD_BYTES: usize = 8 * 1024;
+/// HTTP/1 responses up to this size aren't tracked. They can only stall together with their socket.
+const SMALL_BODY_BYTES: u64 = 8 * 1024;
 
 pub(super) struct ConnectionService(pub(super) Arc<ConnectionState>);
 
@@ -62,54 +65,54 @@ impl Service<http::Request<Incoming>> for ConnectionService {
         let queue = is_http1.then(|| Queue::Sequential(Arc::clone(&this.input)));
         let arrival = Arrival::new(this.input.for_request(), queue);
         this.tracker.on_request();
+        let (head, body) = request.into_parts();
+        let timeout = this.api.config.request_timeout;
+        let upload = (!body.is_end_stream())
+            .then(|| Upload::new(&head.headers, body, Arc::clone(&arrival.input), timeout));
+        let mut request =
+            Request::from_parts(head, upload.clone().map_or_else(Body::empty, Body::new));
         Box::pin(async move {
-            let is_chunked = request.headers().contains_key(TRANSFER_ENCODING);
-            let mut response = this.handle(request, arrival).await;
+            let is_chunked = request.headers().has(&TRANSFER_ENCODING);
+            let bytes = head_bytes(&request);
+            let reservation =
+                (bytes > SMALL_HEAD_BYTES).then(|| this.api.memory.try_reserve(bytes));
+            let mut response = if matches!(reservation, Some(None)) {
+                this.refuse_head(&request)
+            } else {
+                this.router.call(&mut request, &this.client, arrival).await
+            };
+            drop(reservation);
+            let status = response.status();
+            if let Some(upload) =
+                upload.filter(|_| status.is_client_error() || status.is_server_error())
+            {
+                Box::pin(upload.discard()).await;
+            }
             this.tracker.on_response();
-            let is_isolated = response.status().is_server_error()
+            let is_isolated = status.is_server_error()
                 && this.api.backend.service_level() == ServiceLevel::NoQuorum;
             if is_http1 && (is_chunked || is_isolated || this.tracker.is_closing()) {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             } else if !is_http1 {
                 response.headers_mut().remove(CONNECTION);
             }
-            let reservation = response.extensions_mut().remove::<ResponseMemory>();
-            Ok(response.map(|body| TrackedBody::new(body, reservation, &this.tracker)))
+            let memory = response.extensions_mut().remove::<ResponseMemory>();
+            let is_small =
+                response.body().size_hint().exact().is_some_and(|bytes| bytes <= SMALL_BODY_BYTES);
+            if is_http1 && is_small && memory.is_none() {
+                return Ok(response.map(TrackedBody::untracked));
+            }
+            Ok(response.map(|body| TrackedBody::new(body, memory, &this.tracker)))
         })
     }
 }
 
 impl ConnectionState {
-    async fn handle(&self, request: http::Request<Incoming>, arrival: Arrival) -> Response {
-        let (head, body) = request.into_parts();
-        let (body, upload) = if body.is_end_stream() {
-            (Body::empty(), None)
-        } else {
-            let input = Arc::clone(&arrival.input);
-            let upload = Upload::new(&head.headers, body, input, self.api.config.request_timeout);
-            (Body::new(upload.clone()), Some(upload))
-        };
-        let response = self.route(Request::from_parts(head, body), arrival).await;
-        if let Some(upload) = upload
-            .filter(|_| response.status().is_client_error() || response.status().is_server_error())
-        {
-            Box::pin(upload.discard()).await;
-        }
-        response
-    }
-
-    async fn route(&self, request: Request, arrival: Arrival) -> Response {
-        let bytes = head_bytes(&request);
-        let reservation = (bytes > SMALL_HEAD_BYTES).then(|| self.api.memory.try_reserve(bytes));
-        if matches!(reservation, Some(None)) {
-            let requests = &self.api.requests;
-            return requests.finish(
-                requests.tag(request.headers()),
-                request.method(),
-                Err(no_memory()),
-            );
-        }
-        self.router.call(request, &self.client, arrival).await
+    /// The response to a request whose head needs more memory than is free.
+    #[cold]
+    fn refuse_head(&self, request: &Request) -> Response {
+        let requests = &self.api.requests;
+        requests.finish(&requests.tag(request.headers()), request.method(), Err(no_memory()))
     }
 }
 

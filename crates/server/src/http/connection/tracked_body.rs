@@ -23,7 +23,7 @@ pub(super) struct TrackedBody {
     handle: Option<TrackerHandle>,
 }
 
-/// Links a body to its connection's tracker. Empty bodies have no handle.
+/// Links a body to its connection's tracker. Empty and untracked bodies have no handle.
 #[derive(Clone, Debug)]
 struct TrackerHandle {
     tracker: Arc<ResponseTracker>,
@@ -44,6 +44,10 @@ impl TrackedBody {
             _reservation: reservation,
         });
         Self { body, rest: Bytes::new(), handle }
+    }
+
+    pub(super) const fn untracked(body: Body) -> Self {
+        Self { body, rest: Bytes::new(), handle: None }
     }
 
     /// Splits the next chunk off the current frame.

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use stator_db::input::Reading;
 use tokio::time::timeout;
 
+use crate::http::request_headers::RareHeaders;
 use crate::input::Input;
 
 /// How long to drain the rest of a body.
@@ -42,7 +43,7 @@ impl Upload {
         input: Arc<Input>,
         request_timeout: Duration,
     ) -> Self {
-        let is_sending = !headers.contains_key(EXPECT);
+        let is_sending = !headers.has(&EXPECT);
         Self(Arc::new(Mutex::new(State { body, is_sending, input, request_timeout })))
     }
 

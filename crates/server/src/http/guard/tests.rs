@@ -1,5 +1,14 @@
 use super::*;
 
+fn check(
+    config: &HttpConfig,
+    request: &Request<()>,
+    class: RouteClass,
+    has_users: bool,
+) -> Result<(), Problem> {
+    super::check(config, request, class, has_users, &LoopbackHost::default())
+}
+
 fn request(headers: &[(&str, &str)]) -> Request<()> {
     let mut builder = Request::builder().uri("/v1/cluster/discard");
     for (name, value) in headers {
@@ -131,4 +140,16 @@ fn loopback_accepts_cross_site_write_only_from_loopback() {
         assert!(is_allowed("http://localhost:3000"), "{method}");
         assert!(!is_allowed("http://evil.example"), "{method}");
     }
+}
+
+#[test]
+fn connection_remembers_only_its_loopback_host() {
+    let known = LoopbackHost::default();
+    let is_allowed = |host: &str| {
+        let request = Request::get("/").header(HOST, host).body(()).expect("a valid request");
+        check_host(&request, &known).is_ok()
+    };
+    let hosts =
+        ["example.com", "example.com", "localhost:1", "localhost:1", "example.com", "[::1]"];
+    assert_eq!(hosts.map(is_allowed), [false, false, true, true, false, true]);
 }

@@ -9,11 +9,12 @@ use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use stator_client::human;
 use stator_core::object::context::SealedContext;
-use stator_core::object::{Metadata, ObjectDigest, Sibling, Value, VersionCounts};
+use stator_core::object::{Hex, Metadata, ObjectDigest, Sibling, Value, VersionCounts};
 use stator_core::time::WallTime;
 use stator_db::Expiry;
 
 use crate::http::problem::{Problem, kind};
+use crate::http::request_headers::RareHeaders;
 use crate::http::timestamp;
 use stator_db::context;
 
@@ -23,7 +24,7 @@ pub(super) const VERSIONS: HeaderName = HeaderName::from_static("stator-versions
 pub(super) const DELETED: HeaderName = HeaderName::from_static("stator-deleted");
 pub(in crate::http) const TTL: HeaderName = HeaderName::from_static("stator-ttl");
 pub(super) const EXPIRES: HeaderName = HeaderName::from_static("stator-expires");
-const CONFIRM: HeaderName = HeaderName::from_static("stator-confirm");
+pub(super) const CONFIRM: HeaderName = HeaderName::from_static("stator-confirm");
 pub(in crate::http) const META: &str = "stator-meta-";
 
 /// The maximum total size of a value's content type and user metadata.
@@ -51,7 +52,7 @@ pub(in crate::http) fn context(headers: &HeaderMap) -> Result<Option<SealedConte
 
 /// Whether a read must wait until as many regions have its result as a write would need.
 pub(in crate::http) fn confirms_read(headers: &HeaderMap) -> Result<bool, Problem> {
-    match headers.get(CONFIRM) {
+    match headers.find(&CONFIRM) {
         None => Ok(false),
         Some(value) if value == "regions" => Ok(true),
         Some(_) => Err(Problem::new(
@@ -72,7 +73,7 @@ pub(super) fn context_value(context: &SealedContext) -> HeaderValue {
 /// Parses the metadata in a put's headers. `Content-Encoding` is rejected: values are stored verbatim, so
 /// every reader would have to support the encoding.
 pub(in crate::http) fn metadata(headers: &HeaderMap) -> Result<Metadata, Problem> {
-    let encoding = headers.get_all(CONTENT_ENCODING).iter().find(|value| *value != "identity");
+    let encoding = headers.find_all(&CONTENT_ENCODING).find(|value| *value != "identity");
     if let Some(coding) = encoding {
         let detail = format!(
             "Content-Encoding {:?} is not supported: leave the header out, and describe the \
@@ -100,7 +101,7 @@ pub(in crate::http) fn metadata(headers: &HeaderMap) -> Result<Metadata, Problem
 }
 
 fn content_type(headers: &HeaderMap) -> Result<Bytes, Problem> {
-    let mut values = headers.get_all(CONTENT_TYPE).iter();
+    let mut values = headers.find_all(&CONTENT_TYPE);
     let Some(value) = values.next() else { return Ok(Bytes::new()) };
     if values.next().is_some() {
         return Err(Problem::new(kind::METADATA_INVALID, "Content-Type was sent twice: send one"));
@@ -133,7 +134,7 @@ fn user_metadata(headers: &HeaderMap) -> Result<Vec<(Bytes, Bytes)>, Problem> {
 /// response.
 pub(in crate::http) fn expiry(headers: &HeaderMap, now: WallTime) -> Result<Expiry, Problem> {
     let ttl = ttl(headers)?;
-    let mut values = headers.get_all(EXPIRES).iter();
+    let mut values = headers.find_all(&EXPIRES);
     let Some(value) = values.next() else {
         return Ok(ttl.map_or(Expiry::Default, Expiry::After));
     };
@@ -154,7 +155,7 @@ pub(in crate::http) fn expiry(headers: &HeaderMap, now: WallTime) -> Result<Expi
 
 /// Parses the `Stator-TTL` header.
 fn ttl(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
-    let mut values = headers.get_all(TTL).iter();
+    let mut values = headers.find_all(&TTL);
     let Some(value) = values.next() else { return Ok(None) };
     let ttl = value.to_str().ok().and_then(|text| human::duration(text, Duration::from_secs));
     let ttl = ttl.filter(|ttl| ttl.as_secs() > 0 && ttl.subsec_nanos() == 0);
@@ -201,7 +202,9 @@ pub(super) fn versions(versions: VersionCounts) -> Option<(HeaderName, HeaderVal
 
 /// Builds an entity tag from a digest.
 pub(in crate::http) fn etag(digest: &ObjectDigest) -> HeaderValue {
-    formatted(format_args!("\"{digest}\""))
+    let mut text = [b'"'; 34];
+    Hex(digest.as_bytes()).write_to(&mut text[1..33]);
+    HeaderValue::from_bytes(&text).expect("hex digits are printable")
 }
 
 /// Formats a header value that is known to be printable ASCII.
