@@ -4,10 +4,10 @@
 //! in batches, as its [`AdmissionQueue`] allows, and delivers all results from one loop iteration together.
 
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use slab::Slab;
 use stator_core::admission::{
     AdmissionLimits, AdmissionQueue, Completion, Cost, Origin, Permit, Verdict,
@@ -18,6 +18,8 @@ use stator_core::protocol::request::{
 use stator_core::time::{Deadline, Instant, Now, WallTime};
 
 use crate::span::Traced;
+use crate::store_writer::ShardIndex;
+use crate::wakeups::{WakeupBatch, Wakeups, current_thread};
 
 /// When a request reached each stage inside the shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +40,18 @@ pub(crate) type CallOutcome = Option<(ClientResult, StageTimes)>;
 #[derive(Debug)]
 pub(crate) struct Calls {
     table: Mutex<Table>,
+    shard: ShardIndex,
+    wakeups: Wakeups,
+}
+
+/// Wakes the shard. Its own waker stays in the table until then, so that a thread that hangs delays only its own calls.
+impl Wake for Calls {
+    fn wake(self: Arc<Self>) {
+        let waker = self.table.lock().shard_waker.take();
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -65,6 +79,8 @@ struct Slot {
     permit: Option<Permit>,
     has_caller: bool,
     waker: Option<Waker>,
+    /// The thread on which the caller waits, if it is a shard's.
+    thread: Option<ShardIndex>,
     outcome: Poll<CallOutcome>,
 }
 
@@ -94,7 +110,11 @@ impl Table {
 }
 
 /// Creates a call table, and returns its two sides.
-pub(crate) fn calls(limits: AdmissionLimits) -> (Arc<Calls>, CallReceiver) {
+pub(crate) fn calls(
+    shard: ShardIndex,
+    limits: AdmissionLimits,
+    wakeups: &Wakeups,
+) -> (Arc<Calls>, CallReceiver) {
     let table = Table {
         admission: AdmissionQueue::new(limits),
         is_blocked: false,
@@ -103,14 +123,14 @@ pub(crate) fn calls(limits: AdmissionLimits) -> (Arc<Calls>, CallReceiver) {
         shard_waker: None,
         is_closed: false,
     };
-    let calls = Arc::new(Calls { table: Mutex::new(table) });
-    (Arc::clone(&calls), CallReceiver { calls, results: Vec::new(), wakers: Vec::new() })
+    let calls = Arc::new(Calls { table: Mutex::new(table), shard, wakeups: wakeups.clone() });
+    (Arc::clone(&calls), CallReceiver { calls, results: Vec::new(), wakers: wakeups.batch() })
 }
 
 impl Calls {
     #[inline]
     pub(crate) fn submit(
-        &self,
+        self: &Arc<Self>,
         operation: Operation,
         origin: Origin,
         now: Instant,
@@ -133,14 +153,23 @@ impl Calls {
             permit: None,
             has_caller: true,
             waker: None,
+            thread: None,
             outcome: Poll::Pending,
         });
-        let waker = table.shard_waker.take();
-        drop(table);
-        if let Some(waker) = waker {
-            waker.wake();
+        if table.shard_waker.is_some() {
+            self.wake_shard(table);
         }
         Ok(Call { calls: self, id: Some(id) })
+    }
+
+    fn wake_shard(self: &Arc<Self>, mut table: MutexGuard<'_, Table>) {
+        if let Some(thread) = current_thread().filter(|&thread| thread != self.shard) {
+            drop(table);
+            self.wakeups.defer(thread, Arc::clone(self).into());
+        } else if let Some(waker) = table.shard_waker.take() {
+            drop(table);
+            waker.wake();
+        }
     }
 
     pub(crate) fn queued(&self) -> usize {
@@ -189,7 +218,10 @@ impl Call<'_> {
         let mut table = self.calls.table.lock();
         let slot = &mut table.slots[slot_index(id)];
         if slot.outcome.is_pending() {
-            slot.waker = Some(context.waker().clone());
+            if !slot.waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
+                slot.waker = Some(context.waker().clone());
+            }
+            slot.thread = current_thread();
             return Poll::Pending;
         }
         self.id = None;
@@ -213,10 +245,15 @@ pub(crate) struct CallReceiver {
     /// The results of the current iteration.
     results: Vec<(ClientRequestId, ClientResult, Option<Traced>)>,
     /// Woken outside the lock, since waking another thread takes a system call.
-    wakers: Vec<Waker>,
+    wakers: WakeupBatch,
 }
 
 impl CallReceiver {
+    /// The task that wakes this shard's thread for other shards.
+    pub(crate) fn run_wakeups(&self) -> impl Future<Output = ()> + use<> {
+        self.calls.wakeups.clone().run(self.calls.shard)
+    }
+
     /// Whether a queued request may be able to start.
     pub(crate) fn is_ready(&self) -> bool {
         self.calls.table.lock().is_ready()
@@ -322,11 +359,11 @@ impl CallReceiver {
             let stages = StageTimes { dequeued_at: slot.dequeued_at, completed_at, wall, trace };
             slot.outcome = Poll::Ready(Some((result, stages)));
             if let Some(waker) = slot.waker.take() {
-                self.wakers.push(waker);
+                self.wakers.push(waker, slot.thread);
             }
         }
         drop(guard);
-        self.wakers.drain(..).for_each(Waker::wake);
+        self.wakers.wake();
     }
 }
 

@@ -1,5 +1,4 @@
-//! Queues inputs from a thread's socket tasks for its next loop iteration. Only that thread uses an inbox, so
-//! the lock is uncontended; it exists because the runtime requires tasks to be `Send`.
+//! Queues inputs from a thread's socket tasks for its next loop iteration.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;

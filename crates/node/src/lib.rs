@@ -57,6 +57,7 @@ mod stats;
 mod store_writer;
 mod top;
 mod trace;
+mod wakeups;
 mod warming;
 mod watchdog;
 

@@ -21,6 +21,8 @@ use tokio::time::timeout;
 use crate::calls::{CallReceiver, Calls, calls};
 use crate::links::Decoder;
 use crate::service::ServiceFlags;
+use crate::store_writer::ShardIndex;
+use crate::wakeups::Wakeups;
 
 /// How many events from other threads may wait for a shard.
 const SHARD_QUEUE_CAPACITY: usize = 1024;
@@ -82,9 +84,13 @@ pub(crate) struct ShardReceiver {
     pub(crate) service: Arc<ServiceFlags>,
 }
 
-pub(crate) fn mailbox(limits: AdmissionLimits) -> (ShardMailbox, ShardReceiver) {
+pub(crate) fn mailbox(
+    shard: ShardIndex,
+    limits: AdmissionLimits,
+    wakeups: &Wakeups,
+) -> (ShardMailbox, ShardReceiver) {
     let (events, events_rx) = mpsc::channel(SHARD_QUEUE_CAPACITY);
-    let (calls, calls_rx) = calls(limits);
+    let (calls, calls_rx) = calls(shard, limits, wakeups);
     let service = Arc::<ServiceFlags>::default();
     let receiver =
         ShardReceiver { events: events_rx, calls: calls_rx, service: Arc::clone(&service) };

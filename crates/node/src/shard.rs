@@ -37,6 +37,7 @@ use crate::mail::{MembershipMailbox, ShardMailbox, mailbox};
 use crate::me::Me;
 use crate::stats::Counters;
 use crate::store_writer::{ShardIndex, WriteQueue};
+use crate::wakeups::Wakeups;
 
 pub(crate) use route::{RouteTarget, resolve_route, shard_for_partition};
 
@@ -93,8 +94,10 @@ impl Shards {
     /// Starts the shards, unless they are already running.
     pub(crate) fn start(&self, cluster: ClusterId) {
         let Some(parts) = self.parts.lock().take().map(Arc::new) else { return };
+        let wakeups = Wakeups::new(parts.me.shards);
+        let new_mailbox = |shard| mailbox(ShardIndex(shard), parts.admission_limits(), &wakeups);
         let (mailboxes, receivers): (Vec<_>, Vec<_>) =
-            (0..parts.me.shards).map(|_| mailbox(parts.admission_limits())).unzip();
+            (0..parts.me.shards).map(new_mailbox).unzip();
         let mailboxes: Arc<[ShardMailbox]> = mailboxes.into();
         let sealer = sealer(&parts.me.keyring, cluster);
         let mut runtimes = Vec::with_capacity(receivers.len());

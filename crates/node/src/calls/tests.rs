@@ -6,7 +6,7 @@ use stator_core::quorum::QuorumSettings;
 use super::*;
 use crate::me::tests::key;
 
-fn submit(calls: &Calls, seconds: u64) -> Result<Call<'_>, RequestError> {
+fn submit(calls: &Arc<Calls>, seconds: u64) -> Result<Call<'_>, RequestError> {
     let get = Operation::Get {
         key: key("k"),
         quorum: QuorumSettings::default(),
@@ -19,7 +19,8 @@ fn submit(calls: &Calls, seconds: u64) -> Result<Call<'_>, RequestError> {
 
 /// A table that runs `count` interactive requests at a time.
 fn calls(count: usize) -> (Arc<Calls>, CallReceiver) {
-    super::calls(AdmissionLimits { max_requests: 2 * count, max_bytes: 1 << 20 })
+    let limits = AdmissionLimits { max_requests: 2 * count, max_bytes: 1 << 20 };
+    super::calls(ShardIndex(0), limits, &Wakeups::new(1))
 }
 
 fn take(shard: &mut CallReceiver, max: usize) -> (Vec<ClientRequestId>, bool) {

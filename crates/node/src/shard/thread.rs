@@ -83,6 +83,7 @@ pub(super) fn spawn(setup: Setup, receiver: ShardReceiver) -> io::Result<(JoinHa
     let builder = std::thread::Builder::new().name(format!("stator-shard-{}", setup.index.0));
     let thread = builder.spawn(move || {
         let _guard = failure.guard();
+        runtime.spawn(receiver.calls.run_wakeups());
         // Run the core as a spawned task, like the socket tasks, so that it is queued behind those that are
         // already ready and its next iteration includes their inputs. Running it directly in `block_on` would
         // also cost a system call per wake-up. The future is boxed because it is large in builds with tracing
