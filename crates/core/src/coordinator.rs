@@ -19,7 +19,6 @@ mod machine;
 pub mod postponed;
 pub mod put;
 pub mod read_repair;
-mod readers;
 pub mod start;
 pub mod tally;
 

@@ -64,6 +64,9 @@ pub mod hints;
 // Peer reachability and the background budget.
 pub mod peers;
 
+// Whom a read asks.
+pub mod routes;
+
 // The context of one state machine step.
 pub mod step;
 

@@ -356,5 +356,30 @@ fn resolve_sub_quorum(
     Ok(required)
 }
 
+/// The responses that a quorum needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Thresholds {
+    /// Number of distinct nodes that must respond.
+    pub total: u8,
+    /// Number of responses that must come from primaries.
+    pub primaries: u8,
+    /// Number of nodes that must have the write on disk.
+    pub durable: u8,
+}
+
+impl From<ReadQuorum> for Thresholds {
+    fn from(quorum: ReadQuorum) -> Self {
+        Self { total: quorum.r(), primaries: quorum.pr(), durable: 0 }
+    }
+}
+
+impl From<WriteQuorum> for Thresholds {
+    fn from(quorum: WriteQuorum) -> Self {
+        // Each node counts once towards `total`, so `node_confirms` needs no count of its own.
+        let total = quorum.w().max(quorum.node_confirms());
+        Self { total, primaries: quorum.pw(), durable: quorum.dw() }
+    }
+}
+
 #[cfg(test)]
 mod tests;

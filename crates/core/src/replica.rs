@@ -236,6 +236,11 @@ impl Replica {
         self.now = now;
     }
 
+    /// The time of the current or last step.
+    pub(crate) const fn now(&self) -> Now {
+        self.now
+    }
+
     /// Sets the partitions that this node is a replica of.
     pub fn set_owned(&mut self, partitions: PartitionCount, owned: BTreeSet<Partition>) {
         self.scrub.set_owned(&owned);

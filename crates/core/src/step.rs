@@ -25,6 +25,7 @@ use crate::protocol::store::{ReadStore, Warmup};
 use crate::replica::Replica;
 use crate::replica::readable::ReadablePartitions;
 use crate::ring::view::View;
+use crate::routes::Routes;
 use crate::time::{Deadline, Instant, Now};
 use crate::token::{Partition, ShardSlot};
 
@@ -76,6 +77,8 @@ pub struct StepContext<'a> {
     pub replica: &'a mut Replica,
     /// Peer reachability and typical latency.
     pub peers: &'a mut Peers,
+    /// The routes of recent gets.
+    pub routes: &'a mut Routes,
     /// Samples put latencies for the staleness estimate.
     pub sampler: &'a mut DelaySampler,
     /// Hints that this shard stores for primaries that can't be reached.

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 
 use super::put::plan::has_write_quorum;
 use super::put::regions::has_enough_regions;
-use super::readers::ReadPlan;
 use crate::identity::NodeId;
 use crate::object::BucketName;
 use crate::quorum::QuorumSettings;
 use crate::ring::transfer::Placement;
 use crate::ring::view::View;
+use crate::routes::ReadPlan;
 use crate::token::Partition;
 
 /// One node's view, with the conditions that only each member knows of itself.

@@ -23,9 +23,9 @@ use super::RequestInfo;
 use super::postponed::PostponedRequest;
 use super::put::regions::region_confirms;
 use super::put::{PendingCommand, Put};
-use super::tally::Thresholds;
 use crate::peers::budget::Foreground;
 use crate::peers::{RequestKind, TieBreak};
+use crate::quorum::Thresholds;
 use crate::step::{Event, StepContext};
 
 #[derive(Clone, Debug)]

@@ -6,6 +6,7 @@
 //! response never counts. If a replica is slow, the read is hedged to another. States read before a
 //! collection round are not merged with states read after it (safety rule 13).
 
+mod digest_check;
 mod finish;
 mod responses;
 mod restart;
@@ -23,15 +24,16 @@ use crate::protocol::observe::Observation;
 use crate::protocol::request::{GetResponse, RequestError};
 use crate::protocol::snapshot::MemberQuery;
 use crate::quorum::QuorumSettings;
+use crate::ring::Ring;
 use crate::ring::transfer::Epoch;
-use crate::ring::{RegionId, Ring};
+use crate::routes::Route;
 use crate::time::Instant;
 
 use super::RequestInfo;
-use super::readers::{ReadPlan, ReadTargets};
 use super::tally::{Role, Tally, Verdict};
-use crate::peers::{RequestKind, TieBreak};
+use crate::peers::RequestKind;
 use crate::step::{Event, StepContext, UnknownState};
+pub use digest_check::DigestCheck;
 use finish::NextAction;
 use responses::{ReadPayload, Responses};
 
@@ -52,21 +54,12 @@ pub struct Get {
     responses: Responses,
     /// Replicas not yet contacted, in order of preference.
     spare: Nodes,
-    /// The bucket's N.
-    n: u8,
-    /// The actual number of primaries, which is below `n` in a small cluster.
-    primary_count: u8,
+    route: Arc<Route>,
     /// The earliest collection round among the responses.
     round: Option<CollectRound>,
     /// Replicas advance to this round before they read.
     min_round: CollectRound,
     quorum: QuorumSettings,
-    /// The epoch (ring version and move level) at which the get runs.
-    epoch: Epoch,
-    /// The ring being read from, which may not be the newest (rule 17, moving partitions). It is pinned so
-    /// that a fallback can't become a primary while its response is in flight.
-    ring: Arc<Ring>,
-    region: RegionId,
     /// A later epoch required by a replica. The get restarts at that epoch once this node has its ring.
     required_epoch: Option<Epoch>,
     /// Whether the deadline timer is set. Setting it is deferred until the hedge timer fires, because most
@@ -88,56 +81,41 @@ pub enum GetProgress {
 }
 
 impl Get {
-    /// Sends reads to as many replicas as the quorum needs.
-    pub fn start(
-        info: RequestInfo,
-        request: GetRequest,
-        ring: &Ring,
-        cx: &mut StepContext<'_>,
-    ) -> Result<(Box<Self>, GetProgress), RequestError> {
-        Self::start_at(None, CollectRound::default(), info, request, ring, cx)
-    }
-
-    /// Like [`Self::start`], but runs at no earlier than `required_epoch` and `min_round`.
-    fn start_at(
-        required_epoch: Option<Epoch>,
-        min_round: CollectRound,
+    fn new(
         info: RequestInfo,
         GetRequest { key, members, quorum }: GetRequest,
-        newest_ring: &Ring,
-        cx: &mut StepContext<'_>,
-    ) -> Result<(Box<Self>, GetProgress), RequestError> {
-        let partition = newest_ring.partition_of(key.token());
-        let placement = cx.view.placement(newest_ring, partition, required_epoch);
-        let read_ring =
-            cx.view.old_ring(placement.read_ring.version).or_else(|| cx.view.ring.clone());
-        let plan =
-            ReadPlan::new(cx.view, &placement, cx.view.region, key.bucket(), partition, &quorum)?;
-        let ReadPlan { epoch, n, primaries, thresholds, .. } = plan;
-        let ReadTargets { initial, spare } =
-            ReadTargets::choose(RequestKind::Read, &plan, TieBreak::from(&key), cx)?;
-        let Some(read_ring) = read_ring else { return Err(RequestError::NotMember) };
-        let mut get = Box::new(Self {
+        route: Arc<Route>,
+        min_round: CollectRound,
+    ) -> Box<Self> {
+        Box::new(Self {
             info,
             members: members.map(|members| members.resolve(key.generation())),
             key,
-            tally: Tally::new(thresholds),
+            tally: Tally::new(route.thresholds),
             responses: Responses::default(),
-            spare,
-            n,
-            primary_count: primaries.len() as u8,
+            spare: Nodes::from_slice(&route.targets.spare),
+            route,
             round: None,
             min_round,
             quorum,
-            epoch,
-            ring: read_ring,
-            region: cx.view.region,
             required_epoch: None,
             has_deadline_timer: false,
-        });
+        })
+    }
+
+    /// Sends reads to as many replicas as the quorum needs. They advance to `min_round` first.
+    pub(super) fn start(
+        info: RequestInfo,
+        request: GetRequest,
+        route: &Arc<Route>,
+        min_round: CollectRound,
+        cx: &mut StepContext<'_>,
+    ) -> (Box<Self>, GetProgress) {
+        let mut get = Self::new(info, request, Arc::clone(route), min_round);
         cx.peers.on_read();
-        for &node in &initial {
-            get.read_with_role(Role::from_primaries(primaries, node), node, cx);
+        let initial = &route.targets.initial;
+        for &node in initial {
+            get.read_from(node, cx);
         }
         if get.set_hedge_timer(cx).is_none_or(|at| at >= info.deadline.at()) {
             get.set_deadline_timer(cx);
@@ -146,10 +124,10 @@ impl Get {
         // respond.
         if initial.len() > 1 && get.responses.has_state() {
             get.tally.mark_received(cx.view.me);
-            return Ok((get, GetProgress::Waiting));
+            return (get, GetProgress::Waiting);
         }
         let progress = get.advance(cx);
-        Ok((get, progress))
+        (get, progress)
     }
 
     /// The request's id, start time and deadline.
@@ -164,11 +142,7 @@ impl Get {
     /// Reads from another replica. Requests its digest if a state has been received or is in flight, and its
     /// state otherwise.
     fn read_from(&mut self, node: NodeId, cx: &mut StepContext<'_>) {
-        self.read_with_role(self.role_of(node), node, cx);
-    }
-
-    fn read_with_role(&mut self, role: Role, node: NodeId, cx: &mut StepContext<'_>) {
-        self.tally.expect(node, role);
+        self.tally.expect(node, self.role_of(node));
         if node == cx.view.me {
             self.read_local(cx);
         } else if self.responses.has_state() || self.responses.awaits_state() {
@@ -183,13 +157,14 @@ impl Get {
     }
 
     fn primaries(&self) -> &[NodeId] {
-        self.ring.primaries(self.region, self.ring.partition_of(self.key.token()), self.n)
+        &self.route.primaries
     }
 
     fn send_read(&mut self, node: NodeId, kind: ReadKind, cx: &mut StepContext<'_>) {
         self.responses.record_request(node, kind, cx.now.instant);
         let (request, key) = (self.info.id, self.key.clone());
-        let (epoch, round) = (self.epoch, self.min_round);
+        let epoch = self.route.epoch;
+        let round = self.min_round;
         let members = self.members.clone();
         cx.send(node, ShardMessage::Read { request, epoch, round, key, members, kind });
     }

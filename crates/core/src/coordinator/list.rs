@@ -5,7 +5,7 @@
 mod merge;
 
 pub use self::merge::{MergedEntry, PageMerge};
-pub use super::readers::ReadPlan;
+pub use crate::routes::ReadPlan;
 
 use crate::collections::Nodes;
 use crate::identity::NodeId;
@@ -20,9 +20,9 @@ use crate::time::Instant;
 use crate::token::{Partition, PartitionCount};
 
 use super::RequestInfo;
-use super::readers::ReadTargets;
 use super::tally::{Role, Tally, Verdict};
 use crate::peers::{RequestKind, TieBreak};
+use crate::routes::ReadTargets;
 use crate::step::{Event, StepContext};
 
 #[derive(Clone, Debug)]
@@ -65,8 +65,14 @@ impl List {
             request.partition,
             &request.quorum,
         )?;
-        let ReadTargets { initial, spare } =
-            ReadTargets::choose(RequestKind::List, &plan, TieBreak::from(request.partition), cx)?;
+        let ReadTargets { initial, spare } = ReadTargets::choose(
+            RequestKind::List,
+            &plan,
+            TieBreak::from(request.partition),
+            cx.view,
+            cx.peers,
+            cx.now.instant,
+        )?;
         let primaries = Nodes::from_slice(plan.primaries);
         let generation = cx.view.lifecycles.generation(&request.bucket);
         let (tally, pages, sent_at) = (Tally::new(plan.thresholds), Vec::new(), Vec::new());

@@ -15,7 +15,7 @@ use super::Progress;
 use super::RequestInfo;
 use super::fetch::Fetch;
 use super::forward::{Forward, ForwardProgress};
-use super::get::{Get, GetProgress, GetRequest};
+use super::get::{DigestCheck, Get, GetProgress, GetRequest};
 use super::list::{List, ListProgress};
 use super::postponed::{Postponed, PostponedRequest};
 use super::put::{PendingCommand, Put};
@@ -26,6 +26,8 @@ use crate::step::{Event, StepContext};
 /// table and back.
 #[derive(Clone, Debug)]
 pub enum Machine {
+    /// A client's read that may need only one digest.
+    DigestCheck(Box<DigestCheck>),
     /// A read, for a client or for a delete.
     Get(Box<Get>, GetOrigin),
     /// A put that this node mints.
@@ -128,6 +130,15 @@ impl Machine {
     /// Handles an event, ignoring irrelevant ones.
     pub fn on_event(&mut self, event: Event, ring: &Ring, cx: &mut StepContext<'_>) -> Step {
         match self {
+            Self::DigestCheck(check) => {
+                if check.try_finish(&event, cx) {
+                    return Step::Finished;
+                }
+                let origin =
+                    GetOrigin::Client { client: check.client, with_context: check.with_context };
+                *self = Self::Get(check.to_get(cx.view.me), origin);
+                self.on_event(event, ring, cx)
+            }
             Self::Get(get, origin) => {
                 let progress = get.on_event(event, ring, cx);
                 if matches!(progress, GetProgress::Restart) {

@@ -4,6 +4,7 @@
 
 use crate::identity::NodeId;
 use crate::object::Generation;
+use crate::protocol::collect::CollectRound;
 use crate::protocol::message::ShardMessage;
 use crate::protocol::request::{
     ClientRequestId, ListRequest, NewValue, Precedence, PutRequest, RequestError,
@@ -11,6 +12,7 @@ use crate::protocol::request::{
 use crate::quorum::QuorumMode;
 use crate::replica::Unreadable;
 use crate::ring::Ring;
+use crate::routes::Lookup;
 use crate::types;
 
 use super::DeleteRequest;
@@ -21,7 +23,7 @@ use super::RequestInfo;
 use super::Step;
 use super::fetch::Fetch;
 use super::forward::Forward;
-use super::get::{Get, GetRequest};
+use super::get::{DigestCheck, Get, GetRequest};
 use super::list::List;
 use super::machine::{finish_get, finish_list};
 use super::put::Put;
@@ -40,7 +42,14 @@ pub fn start_get(
         let member = member.in_generation(request.key.generation());
         cx.replica.check_not_lost(&member).map_err(damaged)?;
     }
-    let (mut get, progress) = Get::start(info, request, ring, cx)?;
+    let lookup = Lookup::new(&request.key, &request.quorum, ring);
+    let route = cx.routes.get(lookup, cx.view, cx.peers, cx.now.instant)?;
+    if let GetOrigin::Client { client, with_context } = origin
+        && let Some(check) = DigestCheck::start(info, client, with_context, &request, &route, cx)
+    {
+        return Ok((Machine::DigestCheck(check), Step::Waiting));
+    }
+    let (mut get, progress) = Get::start(info, request, &route, CollectRound::default(), cx);
     let step = finish_get(&mut get, progress, &origin, cx);
     Ok((Machine::Get(get, origin), step))
 }

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
+use super::Changes;
 use super::distance;
 use super::probes::{PROBE_INTERVAL, Probes};
 use crate::collections::{NodeMap, Nodes};
@@ -41,6 +42,8 @@ pub struct Peers {
     in_other_zones: NodeMap<()>,
     /// The reads that must still start to pay for recent hedges.
     hedge_debt: u32,
+    /// See [`Self::changes`].
+    changes: Changes,
     pub probes: Probes,
 }
 
@@ -60,7 +63,7 @@ pub enum RequestKind {
 const SUSPICION_PERIOD: Duration = Duration::from_secs(2);
 
 /// Whether a round trip is much longer than the `nearest`, both in microseconds. The margin allows for queueing delay.
-const fn is_distant(round_trip: u64, nearest: u64) -> bool {
+pub(super) const fn is_distant(round_trip: u64, nearest: u64) -> bool {
     round_trip > 2 * nearest + 5_000
 }
 
@@ -113,16 +116,38 @@ impl From<Partition> for TieBreak {
     }
 }
 
+impl TieBreak {
+    /// How far the order of `count` equally good nodes is rotated.
+    #[inline]
+    pub fn rotation(self, count: u64) -> u64 {
+        self.0.checked_rem(count).unwrap_or_default()
+    }
+}
+
 impl Peers {
+    /// Counts the changes of any peer's health, and the large changes of its speed. The end of a suspicion isn't
+    /// counted, since time alone ends it.
+    #[inline]
+    pub fn changes(&self) -> Changes {
+        self.changes + self.probes.changes()
+    }
+
+    /// When the next suspicion ends.
+    pub fn next_suspicion_end(&self, now: Instant) -> Option<Instant> {
+        self.suspected.values().copied().filter(|&until| until > now).min()
+    }
+
     /// Records that the connection to a peer is up. This clears any suspicion, since the peer has recovered
     /// or restarted.
     pub fn link_up(&mut self, peer: NodeId) {
+        self.changes.record();
         self.connected.insert(peer, ());
         self.unreachable.remove(&peer);
         self.suspected.remove(&peer);
     }
 
     pub fn link_down(&mut self, peer: NodeId) {
+        self.changes.record();
         self.connected.remove(peer);
         self.unreachable.remove(&peer);
     }
@@ -134,13 +159,14 @@ impl Peers {
 
     /// Suspects a peer that has missed a deadline. Returns whether the suspicion is new.
     pub fn suspect(&mut self, now: Instant, peer: NodeId) -> bool {
+        self.changes.record();
         let suspected_until = self.suspected.insert(peer, now.after(SUSPICION_PERIOD));
         suspected_until.is_none_or(|suspected_until| suspected_until <= now)
     }
 
     pub fn clear_suspicion(&mut self, peer: NodeId) {
-        if !self.suspected.is_empty() {
-            self.suspected.remove(&peer);
+        if !self.suspected.is_empty() && self.suspected.remove(&peer).is_some() {
+            self.changes.record();
         }
     }
 
@@ -152,7 +178,11 @@ impl Peers {
         kind: RequestKind,
         latency: Duration,
     ) {
-        self.latencies.get_or_default(peer)[kind as usize].observe(now, latency);
+        let estimate = &mut self.latencies.get_or_default(peer)[kind as usize];
+        estimate.observe(now, latency);
+        if kind == RequestKind::Read && estimate.take_change() {
+            self.changes.record();
+        }
     }
 
     /// Records the members' zones from a new ring.
@@ -256,7 +286,7 @@ impl Peers {
         tie_break: TieBreak,
     ) -> Nodes {
         let count = (nodes.len() - usize::from(nodes.contains(&view.me))) as u64;
-        let first_position = count - tie_break.0.checked_rem(count).unwrap_or_default();
+        let first_position = count - tie_break.rotation(count);
         let (mut healthy, mut fastest) = (SmallVec::<[Candidate; 4]>::new(), u64::MAX);
         let mut nearest = u64::from(u32::MAX);
         for (position, &node) in
@@ -393,6 +423,8 @@ impl Peers {
 struct LatencyEstimate {
     mean_micros: f64,
     deviation_micros: f64,
+    /// The mean at the last large change.
+    noted_micros: f64,
     samples: u64,
     last_sample_at: Instant,
 }
@@ -418,6 +450,16 @@ impl LatencyEstimate {
             self.deviation_micros += (error.abs() - self.deviation_micros) / 4.0;
         }
         self.samples += 1;
+    }
+
+    /// Whether the mean has doubled or halved since this last returned true. Less is noise ([`Self::rank`]).
+    fn take_change(&mut self) -> bool {
+        let has_changed = self.mean_micros > 2.0 * self.noted_micros
+            || self.noted_micros > 2.0 * self.mean_micros;
+        if has_changed {
+            self.noted_micros = self.mean_micros;
+        }
+        has_changed
     }
 
     /// The estimate, decayed up to `now`.

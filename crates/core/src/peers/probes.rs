@@ -10,7 +10,9 @@
 
 use std::time::Duration;
 
+use super::Changes;
 use super::distance::{NEAR_ROUND_TRIP, RoundTrip};
+use super::health::is_distant;
 use crate::collections::NodeMap;
 use crate::identity::NodeId;
 use crate::protocol::message::ShardMessage;
@@ -36,7 +38,11 @@ const MAX_DRIFT: u32 = 1_000;
 
 /// The probes of one shard.
 #[derive(Clone, Debug, Default)]
-pub struct Probes(NodeMap<ProbeState>);
+pub struct Probes {
+    peers: NodeMap<ProbeState>,
+    /// How often a peer has become slow, silent or distant, or has ceased to be.
+    changes: Changes,
+}
 
 #[derive(Clone, Debug, Default)]
 struct ProbeState {
@@ -111,14 +117,20 @@ impl ProbeState {
 }
 
 impl Probes {
+    #[inline]
+    pub(super) const fn changes(&self) -> Changes {
+        self.changes
+    }
+
     /// Resets a peer's state, since a new connection may mean that the peer has restarted.
     pub fn on_connected(&mut self, peer: NodeId) {
-        self.0.insert(peer, ProbeState::default());
+        self.changes.record();
+        self.peers.insert(peer, ProbeState::default());
     }
 
     /// Records that a request was sent to a peer.
     pub fn on_request(&mut self, now: Instant, peer: NodeId, request: &ShardMessage) {
-        let Some(state) = self.0.get_mut(peer) else { return };
+        let Some(state) = self.peers.get_mut(peer) else { return };
         state.waiting_since.get_or_insert(now);
         // Forwarded requests aren't timed because they take extra round trips. Probes are timed separately.
         if let ShardMessage::Replicate { request, .. }
@@ -138,7 +150,8 @@ impl Probes {
         peer: NodeId,
         response: &ShardMessage,
     ) -> Option<Duration> {
-        let state = self.0.get_mut(peer)?;
+        let state = self.peers.get_mut(peer)?;
+        self.changes.record_if(state.is_silent);
         (state.waiting_since, state.last_response_at, state.is_silent) = (None, now, false);
         let service_time = match response {
             ShardMessage::Replicated { service_time: Some(service_time), .. } => *service_time,
@@ -151,23 +164,25 @@ impl Probes {
     #[expect(clippy::inline_always, reason = "every read ranks each of its replicas")]
     #[inline(always)]
     pub(super) fn status(&self, peer: NodeId) -> (bool, u64) {
-        self.0
+        self.peers
             .get(peer)
             .map_or((false, 0), |state| (state.probation > 0, state.round_trip_micros()))
     }
 
     pub fn on_probe_sent(&mut self, now: Instant, peer: NodeId) {
-        if let Some(state) = self.0.get_mut(peer) {
+        if let Some(state) = self.peers.get_mut(peer) {
             let since = state.in_flight.map_or(now, |probe| probe.since);
             state.in_flight = Some(InFlight { since, last_sent: now });
         }
     }
 
     pub fn on_probe_response(&mut self, now: Instant, peer: NodeId, time: ProcessTime) {
-        let Some(state) = self.0.get_mut(peer) else { return };
+        let Some(state) = self.peers.get_mut(peer) else { return };
         let elapsed = state.in_flight.take().map(|probe| now.since(probe.since));
         let is_late = elapsed.is_none_or(|elapsed| elapsed > state.timeout());
+        let old_round_trip = state.round_trip_micros();
         if !is_late {
+            self.changes.record_if(state.probation == 1);
             state.probation = state.probation.saturating_sub(1);
         }
         if let Some(elapsed) = elapsed {
@@ -177,19 +192,24 @@ impl Probes {
             state.round_trip.observe(elapsed);
             state.last_probe_time = Some(elapsed);
         }
+        let round_trip = state.round_trip_micros();
+        let has_moved =
+            is_distant(round_trip, old_round_trip) || is_distant(old_round_trip, round_trip);
+        self.changes.record_if(has_moved);
         state.update_clock(ClockReading { time, received_at: now }, is_late);
     }
 
     /// Marks a peer as slow until enough probes have succeeded in time.
     pub fn demote(&mut self, peer: NodeId) {
-        if let Some(state) = self.0.get_mut(peer) {
+        if let Some(state) = self.peers.get_mut(peer) {
+            self.changes.record();
             state.probation = PROBATION_PROBES;
         }
     }
 
     /// Restarts the probe timers after this node has stalled, since the delay was not the peers' fault.
     pub fn discount_pause(&mut self, now: Instant) {
-        for probe in self.0.values_mut().filter_map(|state| state.in_flight.as_mut()) {
+        for probe in self.peers.values_mut().filter_map(|state| state.in_flight.as_mut()) {
             probe.since = now;
         }
     }
@@ -197,21 +217,24 @@ impl Probes {
     /// Updates a peer's status from its outstanding probe. Returns whether to send a probe now. Set
     /// `is_wanted` if the caller needs one for its own reasons.
     pub fn poll(&mut self, now: Instant, peer: NodeId, is_wanted: bool) -> bool {
-        let Some(state) = self.0.get_mut(peer) else { return false };
+        let Some(state) = self.peers.get_mut(peer) else { return false };
         let Some(probe) = state.in_flight else {
             let is_overdue = state.waiting_since.is_some_and(|at| now.since(at) >= PROBE_INTERVAL);
             return is_wanted || is_overdue || state.probation > 0 || state.is_outdated(now);
         };
         if now.since(probe.since) > state.timeout() {
+            self.changes.record_if(state.probation == 0);
             state.probation = PROBATION_PROBES;
         }
-        state.is_silent = now.since(probe.since.max(state.last_response_at)) >= SILENT_AFTER;
+        let is_silent = now.since(probe.since.max(state.last_response_at)) >= SILENT_AFTER;
+        self.changes.record_if(is_silent != state.is_silent);
+        state.is_silent = is_silent;
         now.since(probe.last_sent) >= RESEND_AFTER
     }
 
     /// Whether a later [`Self::poll`] of a peer may have something to do.
     pub fn needs_poll(&self, now: Instant, peer: NodeId) -> bool {
-        self.0.get(peer).is_some_and(|state| {
+        self.peers.get(peer).is_some_and(|state| {
             state.in_flight.is_some()
                 || state.waiting_since.is_some()
                 || state.probation > 0
@@ -221,35 +244,36 @@ impl Probes {
 
     /// Stops tracking a peer whose release doesn't support probes.
     pub fn exempt(&mut self, peer: NodeId) {
-        self.0.remove(peer);
+        self.changes.record();
+        self.peers.remove(peer);
     }
 
     pub fn is_probed(&self, peer: NodeId) -> bool {
-        self.0.contains(peer)
+        self.peers.contains(peer)
     }
 
     pub fn is_slow(&self, peer: NodeId) -> bool {
-        self.0.get(peer).is_some_and(|state| state.probation > 0)
+        self.peers.get(peer).is_some_and(|state| state.probation > 0)
     }
 
     pub fn is_silent(&self, peer: NodeId) -> bool {
-        self.0.get(peer).is_some_and(|state| state.is_silent)
+        self.peers.get(peer).is_some_and(|state| state.is_silent)
     }
 
     /// The time allowed for a few round trips to a healthy peer.
     pub fn timeout(&self, peer: NodeId) -> Duration {
-        self.0.get(peer).map_or(MIN_TIMEOUT, ProbeState::timeout)
+        self.peers.get(peer).map_or(MIN_TIMEOUT, ProbeState::timeout)
     }
 
     /// The lowest recent latency of a probe, at most its timeout. Zero if there has been none.
     pub fn probe_time(&self, peer: NodeId) -> Duration {
-        self.0.get(peer).and_then(|state| state.probe_time).unwrap_or_default().min(MAX_TIMEOUT)
+        self.peers.get(peer).and_then(|state| state.probe_time).unwrap_or_default().min(MAX_TIMEOUT)
     }
 
     /// Converts a deadline to a peer's clock, erring on the early side. If that clock is unknown, the result
     /// is already expired. Returns `None` for a peer that is not probed.
     pub fn deadline_at(&self, peer: NodeId, deadline: Deadline) -> Option<ProcessTime> {
-        let clock = self.0.get(peer)?.clock;
+        let clock = self.peers.get(peer)?.clock;
         Some(clock.map(|clock| clock.lower_bound(deadline.at())).unwrap_or_default())
     }
 }

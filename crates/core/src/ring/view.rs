@@ -204,12 +204,6 @@ impl View {
         SmallVec::from_buf([owners.iter().copied().collect()])
     }
 
-    /// The previous ring, if it has this version.
-    pub fn old_ring(&self, version: RingVersion) -> Option<Arc<Ring>> {
-        let from = self.transition.as_ref()?.from();
-        (from.version == version).then(|| Arc::clone(from))
-    }
-
     fn transition_to(&self, ring: &Ring) -> Option<&Transition> {
         self.transition.as_deref().filter(|transition| transition.to().version == ring.version)
     }

@@ -128,6 +128,7 @@ impl Shard {
         }
         let releases_changed = self.shared.view.feature_levels != view.feature_levels;
         let old_view = std::mem::replace(&mut self.shared.view, view);
+        self.shared.routes.clear();
         if !Arc::ptr_eq(&old_view.lifecycles, &self.shared.view.lifecycles) {
             self.on_lifecycles_changed(&old_view.lifecycles, env);
         }

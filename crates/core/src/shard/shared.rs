@@ -16,6 +16,7 @@ use crate::random::Random;
 use crate::replica::readable::ReadablePartitions;
 use crate::replica::{ChangeLogs, LogSettings, Replica};
 use crate::ring::view::View;
+use crate::routes::Routes;
 use crate::step::{Env, Phase, ReadAhead, StepContext, StrongRepair};
 use crate::token::{Partition, ShardSlot};
 
@@ -27,6 +28,7 @@ pub(super) struct Shared {
     pub(super) view: Arc<View>,
     pub(super) replica: Replica,
     pub(super) peers: Peers,
+    pub(super) routes: Routes,
     pub(super) sampler: DelaySampler,
     pub(super) hints: Hints,
     pub(super) deliveries: Deliveries,
@@ -52,6 +54,7 @@ impl Shared {
             view,
             replica,
             peers: Peers::default(),
+            routes: Routes::default(),
             sampler: DelaySampler::default(),
             hints: Hints::new(random.child("hints"), config.hint_limits),
             deliveries: Deliveries::default(),
@@ -73,6 +76,7 @@ impl Shared {
             view: &self.view,
             replica: &mut self.replica,
             peers: &mut self.peers,
+            routes: &mut self.routes,
             sampler: &mut self.sampler,
             hints: &mut self.hints,
             deliveries: &mut self.deliveries,
@@ -95,6 +99,7 @@ impl Shared {
         self.replica.check_invariants();
         self.hints.stored.unsynced.check_invariants(&self.replica.commits);
         self.deliveries.check_invariants();
+        self.routes.check_invariants(&self.view, &self.peers, self.replica.now().instant);
     }
 }
 

@@ -5,12 +5,13 @@
 
 use super::responses::ReadPayload;
 use super::{Get, GetProgress};
+use crate::coordinator::RequestInfo;
 use crate::coordinator::read_repair::{ReadRepair, ReadSummary};
 use crate::coordinator::tally::Role;
 use crate::encoded::EncodedState;
 use crate::identity::NodeId;
 use crate::object::context::Context;
-use crate::object::{ObjectDigest, ObjectState};
+use crate::object::{ObjectDigest, ObjectKey, ObjectState};
 use crate::peers::budget::Foreground;
 use crate::protocol::effect::Effect;
 use crate::protocol::observe::Observation;
@@ -152,7 +153,7 @@ impl Get {
             && response.state.has_values()
             && let Some(expiry) = response.state.last_expiry()
             && expiry <= cx.now.wall
-            && expiry <= cx.view.safe_time(self.ring.partition_of(self.key.token()), cx.now)
+            && expiry <= cx.view.safe_time(self.route.partition, cx.now)
         {
             return None;
         }
@@ -163,11 +164,11 @@ impl Get {
             digests: responses().map(|(node, _, payload)| (node, payload.digest())).collect(),
             pending: pending().collect(),
         };
-        ReadRepair::new(self.info.id, self.n, read, cx)
+        ReadRepair::new(self.info.id, self.route.n, read, cx)
     }
 
     pub(super) fn replica_counts(&self) -> ReplicaCounts {
-        self.tally.replica_counts(self.n, self.primary_count)
+        self.tally.replica_counts(self.route.n, self.route.primaries.len() as u8)
     }
 
     pub(super) fn timeout_error(&self) -> RequestError {
@@ -183,13 +184,22 @@ impl Get {
         result: Result<Box<GetResponse>, RequestError>,
         cx: &mut StepContext<'_>,
     ) -> GetProgress {
-        let observed = match &result {
-            Ok(response) => Ok(response.state.siblings().len() as u32),
-            Err(error) => Err(error.clone()),
-        };
-        let (key, elapsed) = (self.key.clone(), self.info.elapsed(cx.now));
-        cx.record_latency(Foreground::Get, elapsed, result.as_ref().err());
-        cx.out.push(Effect::Observe(Observation::GetFinished { key, elapsed, result: observed }));
+        observe_finish(&self.info, self.key.clone(), result.as_deref(), cx);
         GetProgress::Finished(result)
     }
+}
+
+/// Reports a get's result to the metrics and the background budget.
+#[inline]
+pub(super) fn observe_finish(
+    info: &RequestInfo,
+    key: ObjectKey,
+    result: Result<&GetResponse, &RequestError>,
+    cx: &mut StepContext<'_>,
+) {
+    let elapsed = info.elapsed(cx.now);
+    cx.record_latency(Foreground::Get, elapsed, result.err());
+    let result =
+        result.map(|response| response.state.siblings().len() as u32).map_err(Clone::clone);
+    cx.out.push(Effect::Observe(Observation::GetFinished { key, elapsed, result }));
 }

@@ -4,6 +4,8 @@
 //! read after the round would resurrect that data
 //! (`docs/internals/decisions/0005-collection-rounds-are-lines-in-time.md`).
 
+use std::sync::Arc;
+
 use super::{Get, GetProgress};
 use crate::coordinator::RequestInfo;
 use crate::identity::NodeId;
@@ -12,6 +14,7 @@ use crate::protocol::message::RequestId;
 use crate::protocol::request::RequestError;
 use crate::ring::Ring;
 use crate::ring::transfer::Epoch;
+use crate::routes::{Lookup, Route};
 use crate::step::StepContext;
 
 impl Get {
@@ -25,7 +28,9 @@ impl Get {
     ) -> Result<(Box<Self>, GetProgress), RequestError> {
         let info = RequestInfo { id, ..self.info };
         let required = self.required_epoch.filter(|required| required.ring <= ring.version);
-        Self::start_at(required, self.min_round, info, self.to_request(), ring, cx)
+        let lookup = Lookup::new(&self.key, &self.quorum, ring);
+        let route = Arc::new(Route::choose(lookup, required, cx.view, cx.peers, cx.now.instant)?);
+        Ok(Self::start(info, self.to_request(), &route, self.min_round, cx))
     }
 
     /// Restarts the get if the new view has the ring that it was waiting for.
@@ -44,7 +49,7 @@ impl Get {
         ring: &Ring,
         cx: &mut StepContext<'_>,
     ) -> GetProgress {
-        if required <= self.epoch {
+        if required <= self.route.epoch {
             self.fail(from);
             return self.advance(cx);
         }

@@ -3,9 +3,9 @@
 //! all checks have passed (safety rule 9, three outcomes).
 
 use crate::bucket::BucketProperties;
-use crate::coordinator::tally::Thresholds;
 use crate::identity::NodeId;
 use crate::protocol::request::{PutRequest, RequestError};
+use crate::quorum::Thresholds;
 use crate::quorum::{QuorumMode, QuorumSettings, WriteQuorum};
 use crate::ring::transfer::{Epoch, Placement};
 use crate::ring::view::View;

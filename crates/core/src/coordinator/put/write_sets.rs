@@ -3,10 +3,11 @@
 //! regions have such sets too (rule 32).
 
 use crate::collections::Nodes;
-use crate::coordinator::tally::{Role, Tally, Thresholds, Verdict};
+use crate::coordinator::tally::{Role, Tally, Verdict};
 use crate::identity::NodeId;
 use crate::protocol::message::Purpose;
 use crate::protocol::request::{ReplicaCounts, RequestError};
+use crate::quorum::Thresholds;
 use crate::ring::{RegionId, RingVersion};
 
 use super::fallbacks::{Fallback, Fallbacks, RateFallback};

@@ -5,15 +5,14 @@ use crate::collections::{Nodes, insert_at};
 use crate::identity::NodeId;
 use crate::object::{BucketName, ConflictRule};
 use crate::protocol::request::RequestError;
-use crate::quorum::{QuorumMode, QuorumSettings};
+use crate::quorum::{QuorumMode, QuorumSettings, Thresholds};
 use crate::ring::transfer::{Epoch, Placement};
 use crate::ring::view::View;
 use crate::ring::{RegionId, Ring};
 use crate::token::Partition;
 
-use super::tally::Thresholds;
-use crate::peers::{RequestKind, TieBreak};
-use crate::step::StepContext;
+use crate::peers::{Peers, RequestKind, TieBreak};
+use crate::time::Instant;
 
 /// The nodes that may serve a read of a partition, and the required quorum. Used by gets and by listings in
 /// token and key order.
@@ -30,7 +29,7 @@ pub struct ReadPlan<'a> {
 
 impl<'a> ReadPlan<'a> {
     #[inline]
-    pub(super) fn new(
+    pub(crate) fn new(
         view: &View,
         placement: &Placement<'a>,
         region: RegionId,
@@ -84,33 +83,34 @@ impl<'a> ReadPlan<'a> {
 }
 
 #[derive(Debug)]
-pub(super) struct ReadTargets {
+pub(crate) struct ReadTargets {
     /// The nodes to contact immediately: as many as the quorum needs.
-    pub(super) initial: Nodes,
+    pub(crate) initial: Nodes,
     /// The other reachable nodes, in order of preference. Used if an initial node fails or is slow.
-    pub(super) spare: Nodes,
+    pub(crate) spare: Nodes,
 }
 
 impl ReadTargets {
     /// Chooses among the primaries, and then among the fallbacks. Fails if fewer nodes can be reached than
     /// the quorum needs.
     #[inline]
-    pub(super) fn choose(
+    pub(crate) fn choose(
         kind: RequestKind,
         plan: &ReadPlan<'_>,
         tie_break: TieBreak,
-        cx: &StepContext<'_>,
+        view: &View,
+        peers: &Peers,
+        now: Instant,
     ) -> Result<Self, RequestError> {
         let ReadPlan { primaries, fallbacks, thresholds, .. } = *plan;
-        let me = cx.view.me;
-        let now = cx.now.instant;
-        let mut initial = cx.peers.healthy_by_speed(cx.view, now, kind, primaries, tie_break);
+        let me = view.me;
+        let mut initial = peers.healthy_by_speed(view, now, kind, primaries, tie_break);
         if primaries.contains(&me) {
             insert_at(&mut initial, 0, me);
         }
         let mut suspected = Nodes::new();
         if initial.len() < primaries.len() {
-            suspected.extend(cx.peers.doubted(cx.view, now, primaries));
+            suspected.extend(peers.doubted(view, now, primaries));
         }
         if initial.len() < usize::from(thresholds.primaries) {
             initial.append(&mut suspected);
@@ -123,9 +123,9 @@ impl ReadTargets {
             });
         }
         for &node in fallbacks {
-            if node == me || cx.peers.is_healthy(cx.view, now, node) {
+            if node == me || peers.is_healthy(view, now, node) {
                 initial.push(node);
-            } else if cx.peers.is_reachable(cx.view, node) {
+            } else if peers.is_reachable(view, node) {
                 suspected.push(node);
             }
         }
