@@ -15,9 +15,11 @@ const UNCORRECTED: i64 = i64::MIN;
 /// The wall time that APIs should use: the system time, corrected if a majority of members disagree with it
 /// (safety rule 7).
 pub fn cluster_time() -> WallTime {
-    let origin =
-        Some(CLUSTER_ORIGIN.load(Ordering::Relaxed)).filter(|&millis| millis != UNCORRECTED);
-    ClusterClock { origin: origin.map(ClockOrigin), ..ClusterClock::SYSTEM }
+    let origin = CLUSTER_ORIGIN.load(Ordering::Relaxed);
+    if origin == UNCORRECTED {
+        return system_time();
+    }
+    ClusterClock { origin: Some(ClockOrigin(origin)), ..ClusterClock::SYSTEM }
         .correct(PROCESS_CLOCK.now())
         .wall
 }
