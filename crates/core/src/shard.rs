@@ -1,8 +1,8 @@
 //! One shard of a node, which routes each event to the relevant state machines.
 //!
 //! A shard owns the replicas of its partitions and coordinates requests for them (section 5 of the paper).
-//! The caller passes [`Shard::step`] one event at a time, with the current time, and executes the resulting
-//! effects. A step never blocks, reads a clock or touches a socket.
+//! The caller passes [`Shard::step`] one event, or [`Shard::step_batch`] several, with the current time, and executes
+//! the resulting effects. A step never blocks, reads a clock or touches a socket.
 //!
 //! [`Shard`] routes events and serves peers. Each of its parts owns its own state, and borrows the common
 //! state (`shared`) for the duration of a step.
@@ -41,7 +41,7 @@ mod witness;
 
 pub use scrub::MAX_SCRUB_BYTES;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -60,6 +60,7 @@ use self::strong::{Host, Requester, StrongKeys};
 use self::tasks::Tasks;
 use self::unsent::UnsentResponses;
 use self::witness::Witness;
+use crate::admission::MIN_LARGE_BYTES;
 use crate::collections::Table;
 use crate::coordinator::forwarded::ForwardedPuts;
 use crate::coordinator::postponed::Postponed;
@@ -74,16 +75,26 @@ use crate::protocol::collect::COLLECT_INTERVAL;
 use crate::protocol::effect::{Effect, Effects, Input, Ticket, Timer, WarmupId};
 use crate::protocol::mark::Mark;
 use crate::protocol::message::RequestId;
+use crate::protocol::request::ClientRequestId;
 use crate::protocol::store::ReadStore;
 use crate::random::Random;
 use crate::replica::Waiter;
 use crate::ring::view::View;
 use crate::step::{Env, Event, Phase};
-use crate::time::{BytesPerSecond, Now};
+use crate::time::{BytesPerSecond, Instant, Now};
 use crate::token::Partition;
 
 /// Repairs of strong keys are deferred while this many strong requests are in progress.
 const MAX_STRONG_REPAIRS: usize = 256;
+/// The most inputs in one step, so that its effects stay in the processor's cache.
+const MAX_BATCH: usize = 32;
+
+/// A client's request that has loaded at least [`MIN_LARGE_BYTES`] from the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LargeRead {
+    pub request: ClientRequestId,
+    pub bytes: usize,
+}
 
 #[derive(Clone, Debug)]
 pub struct ShardConfig {
@@ -226,18 +237,93 @@ impl Shard {
 
     /// Handles one event and returns effects. The store is read during the step; writes are effects.
     pub fn step(&mut self, now: Now, input: Input, store: &dyn ReadStore, out: &mut Effects) {
-        let (now, first_effect) = (self.shared.view.clock.correct(now), out.as_slice().len());
-        let env = &mut Env { now, store, out };
+        let first_effect = out.as_slice().len();
+        let env = &mut self.start_step(now, store, out);
+        self.handle(input, env);
+        self.finish_input(first_effect, env);
+        self.adjust_budget(env);
+    }
+
+    /// Takes [routine](Input::is_routine) inputs from the front of `inputs`, and handles them in one step. It has the
+    /// same outcome as a step for each. It ends early after a client's request that has loaded a large value.
+    pub fn step_batch(
+        &mut self,
+        now: Now,
+        inputs: &mut VecDeque<Input>,
+        store: &dyn ReadStore,
+        out: &mut Effects,
+    ) -> Option<LargeRead> {
+        let env = &mut self.start_step(now, store, out);
+        let mut large_read = None;
+        for _ in 0..MAX_BATCH {
+            let Some(input) = inputs.front_mut().filter(|input| input.is_routine()) else { break };
+            let first_effect = env.out.as_slice().len();
+            let loaded_before = self.loaded_bytes();
+            let client = if let Input::Client(request) = input { Some(request.id) } else { None };
+            let may_wait = self.receive(input, env.now.instant);
+            match inputs.pop_front() {
+                Some(input) if may_wait => self.check_store(input, env),
+                Some(Input::Client(request)) => self.on_client(request, env),
+                Some(Input::Peer { from, message }) => self.on_peer(from, message, env),
+                _ => unreachable!("only requests and messages are routine"),
+            }
+            self.finish_input(first_effect, env);
+            let bytes = self.loaded_bytes().wrapping_sub(loaded_before);
+            if let Some(request) = client.filter(|_| bytes >= MIN_LARGE_BYTES) {
+                large_read = Some(LargeRead { request, bytes });
+                break;
+            }
+        }
+        self.adjust_budget(env);
+        large_read
+    }
+
+    fn start_step<'a>(
+        &mut self,
+        now: Now,
+        store: &'a dyn ReadStore,
+        out: &'a mut Effects,
+    ) -> Env<'a> {
+        let now = self.shared.view.clock.correct(now);
         self.shared.replica.set_time(now);
+        Env { now, store, out }
+    }
+
+    /// Takes note of a request or a message. Returns whether it may have to wait for the disk.
+    #[expect(clippy::inline_always, reason = "it runs for every request and message")]
+    #[inline(always)]
+    fn receive(&mut self, input: &mut Input, now: Instant) -> bool {
+        if let Input::Peer { from, message } = input {
+            self.shared.peers.clear_suspicion(*from);
+            if message.is_response() {
+                self.record_response(now, *from, message);
+            }
+        }
+        self.may_wait_for_disk(input)
+    }
+
+    /// Does the work that an input has left behind, and records the messages from `first_effect` on.
+    #[expect(clippy::inline_always, reason = "it runs for every request and message")]
+    #[inline(always)]
+    fn finish_input(&mut self, first_effect: usize, env: &mut Env<'_>) {
+        if !self.shared.undecided.is_empty() {
+            self.repair_undecided(env);
+        }
+        self.shared.replica.restore_released(env.store, env.out);
+        self.shared.replica.quarantine_suspects(env.store, env.out);
+        self.prober.record_sent(first_effect, &mut self.witness, &mut self.shared, env);
+    }
+
+    #[inline]
+    fn handle(&mut self, mut input: Input, env: &mut Env<'_>) {
+        let now = env.now;
         match input {
             Input::Client(_) | Input::Peer { .. } => {
-                if let Input::Peer { from, message } = &input {
-                    self.shared.peers.clear_suspicion(*from);
-                    if message.is_response() {
-                        self.record_response(now.instant, *from, message);
-                    }
+                if self.receive(&mut input, now.instant) {
+                    self.check_store(input, env);
+                } else {
+                    self.run(input, env);
                 }
-                self.run_or_park(input, env);
             }
             Input::Resumed(input) => self.resume(*input, env),
             Input::NotSent { to, message } => {
@@ -291,13 +377,6 @@ impl Shard {
             Input::Timer(timer) => self.on_timer(timer, env),
             Input::View(view) => self.on_view(view, env),
         }
-        if !self.shared.undecided.is_empty() {
-            self.repair_undecided(env);
-        }
-        self.shared.replica.restore_released(env.store, env.out);
-        self.shared.replica.quarantine_suspects(env.store, env.out);
-        self.prober.record_sent(first_effect, &mut self.witness, &mut self.shared, env);
-        self.adjust_budget(env);
     }
 
     #[inline]

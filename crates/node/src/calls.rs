@@ -3,6 +3,7 @@
 //! All requests share one table, which avoids a channel and a timer per request. The shard dequeues requests
 //! in batches, as its [`AdmissionQueue`] allows, and delivers all results from one loop iteration together.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
@@ -12,6 +13,7 @@ use slab::Slab;
 use stator_core::admission::{
     AdmissionLimits, AdmissionQueue, Completion, Cost, Origin, Permit, Verdict,
 };
+use stator_core::protocol::effect::Input;
 use stator_core::protocol::request::{
     ClientRequest, ClientRequestId, ClientResult, Operation, RequestError,
 };
@@ -286,7 +288,7 @@ impl CallReceiver {
         max: usize,
         now: Instant,
         shard_requests: usize,
-        batch: &mut Vec<ClientRequest>,
+        batch: &mut VecDeque<Input>,
     ) -> bool {
         let table = &mut *self.calls.table.lock();
         while batch.len() < max && table.admission.queued() > 0 {
@@ -301,7 +303,8 @@ impl CallReceiver {
                     };
                     (slot.deadline, slot.dequeued_at) = (permit.deadline(), now);
                     slot.permit = Some(permit);
-                    batch.push(ClientRequest { id, operation, deadline: slot.deadline });
+                    let request = ClientRequest { id, operation, deadline: slot.deadline };
+                    batch.push_back(Input::Client(request));
                 }
                 Some(Verdict::Refuse(id, error)) => {
                     if let Some(slot) = find_slot(&mut table.slots, id) {

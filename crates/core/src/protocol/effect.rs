@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::identity::NodeId;
 use crate::object::{BucketName, Generation, ObjectKey, StoreKey};
 use crate::protocol::mark::Mark;
-use crate::protocol::message::{Purpose, RequestId, ShardMessage};
+use crate::protocol::message::{Purpose, ReadKind, RequestId, ShardMessage};
 use crate::protocol::observe::Observation;
 use crate::protocol::query::{Query, QueryId, QueryResponse};
 use crate::protocol::request::{
@@ -114,6 +114,23 @@ impl Input {
                     | ShardMessage::ForwardPut { .. }
                     | ShardMessage::Paxos { .. }
             ),
+            _ => false,
+        }
+    }
+
+    /// Whether this is a client's request, or a message of a get or a put that causes no large response. Such inputs may
+    /// share a step.
+    #[inline]
+    pub fn is_routine(&self) -> bool {
+        match self {
+            Self::Client(_) => true,
+            Self::Peer { message, .. } => match message {
+                ShardMessage::Read { kind, .. } => *kind == ReadKind::Digest,
+                ShardMessage::ReadResponse { .. }
+                | ShardMessage::Replicate { .. }
+                | ShardMessage::Replicated { .. } => true,
+                _ => false,
+            },
             _ => false,
         }
     }

@@ -38,10 +38,10 @@ const MAX_PAGE_WAIT: Duration = Duration::from_secs(2);
 const MAX_WAITING_PAGES: usize = 64;
 
 impl Shard {
-    /// Handles a request or a message now, or once its data is in memory.
+    /// Whether a request or a message needs [`Self::check_store`], since the caches may not have its data.
     #[inline]
-    pub(super) fn run_or_park(&mut self, mut input: Input, env: &mut Env<'_>) {
-        if let Input::Client(request) = &mut input
+    pub(super) fn may_wait_for_disk(&mut self, input: &mut Input) -> bool {
+        if let Input::Client(request) = input
             && let Some(key) = request.operation.key_mut()
         {
             self.shared.view.lifecycles.resolve(key);
@@ -52,19 +52,14 @@ impl Shard {
         let needs_store = |(key, need): (&ObjectKey, Need)| {
             self.parking.contains(key.store_key())
                 || match in_memory(&self.shared.replica, key) {
-                    InMemory::State => deletes_collection(&input, key, &mut self.shared),
+                    InMemory::State => deletes_collection(input, key, &mut self.shared),
                     InMemory::Versions => {
-                        need == Need::State || keeps_values(&input, key, &mut self.shared)
+                        need == Need::State || keeps_values(input, key, &mut self.shared)
                     }
                     InMemory::Nothing => true,
                 }
         };
-        if self.config.read_ahead && object_of(&input).map_or_else(|| may_scan(&input), needs_store)
-        {
-            self.check_store(input, env);
-        } else {
-            self.run(input, env);
-        }
+        self.config.read_ahead && object_of(input).map_or_else(|| may_scan(input), needs_store)
     }
 
     /// Runs a parked input. But if another listing has advanced an index meanwhile, this one would read the next page.
@@ -90,7 +85,8 @@ impl Shard {
         }
     }
 
-    fn check_store(&mut self, input: Input, env: &mut Env<'_>) {
+    /// Handles a request or a message now, or once its data is in memory.
+    pub(super) fn check_store(&mut self, input: Input, env: &mut Env<'_>) {
         if self.is_refused_anyway(&input, env.now.instant) {
             return self.run(input, env);
         }

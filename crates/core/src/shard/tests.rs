@@ -1,6 +1,7 @@
 //! Golden scripts (`crates/core/testscripts/*`), in which each command is followed by its output. Run the
 //! tests with `UPDATE_SCRIPTS=1` to record the current behaviour, then review the diff.
 
+mod batches;
 mod collecting;
 mod handoff;
 mod healing;

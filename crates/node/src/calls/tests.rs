@@ -24,9 +24,13 @@ fn calls(count: usize) -> (Arc<Calls>, CallReceiver) {
 }
 
 fn take(shard: &mut CallReceiver, max: usize) -> (Vec<ClientRequestId>, bool) {
-    let mut batch = Vec::new();
+    let mut batch = VecDeque::new();
     let has_more = shard.take(max, Instant::default(), 0, &mut batch);
-    (batch.iter().map(|request| request.id).collect(), has_more)
+    let id = |input| match input {
+        Input::Client(request) => request.id,
+        other => panic!("not a request: {other:?}"),
+    };
+    (batch.into_iter().map(id).collect(), has_more)
 }
 
 fn poll_result(call: &mut Call<'_>) -> Poll<Option<ClientResult>> {

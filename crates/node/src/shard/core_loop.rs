@@ -1,4 +1,4 @@
-//! A shard's event loop. Each iteration takes all ready inputs, steps the core for each, and then flushes:
+//! A shard's event loop. Each iteration takes all ready inputs, steps the core with them, and then flushes:
 //! one write per peer, and one job for the store writer.
 //!
 //! An iteration never waits, not even for the disk. If an effect can't be executed immediately, such as a message to a disconnected
@@ -14,9 +14,9 @@ use stator_core::admission::MIN_LARGE_BYTES;
 use stator_core::protocol::effect::{Effect, Effects, Input, Ticket, Timer, WarmupId};
 use stator_core::protocol::message::ShardMessage;
 use stator_core::protocol::query::{Query, QueryId, QueryResponse};
-use stator_core::protocol::request::{ClientRequest, ClientRequestId, RequestError};
+use stator_core::protocol::request::{ClientRequestId, RequestError};
 use stator_core::protocol::store::{Batch, Warmup};
-use stator_core::shard::Shard;
+use stator_core::shard::{LargeRead, Shard};
 use stator_core::time::{Instant, Now};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -79,8 +79,6 @@ pub(super) struct CoreLoop {
     batches: Vec<Batch>,
     /// The ticket of the last batch.
     ticket: Ticket,
-    /// A reusable buffer for batches of client requests.
-    requests: Vec<ClientRequest>,
     last_query_id: u64,
     effects: Effects,
     /// Bytes that background work has sent.
@@ -134,7 +132,6 @@ impl CoreLoop {
             headroom: HeadroomGauge::default(),
             batches: Vec::new(),
             ticket: Ticket::default(),
-            requests: Vec::new(),
             last_query_id: 0,
             effects: Effects::new(),
             traffic: Traffic::default(),
@@ -252,15 +249,46 @@ impl CoreLoop {
             self.step_deferred(iteration);
         }
         let mut inputs = self.inbox.replace(std::mem::take(&mut self.spare_queue));
-        while let Some(input) = inputs.pop_front() {
-            self.step_or_defer(iteration, input);
-            self.step_pending(iteration);
-        }
+        self.step_all(iteration, &mut inputs);
+        self.step_requests(iteration, &mut inputs);
         self.spare_queue = inputs;
-        self.step_requests(iteration);
         self.step_timers(iteration);
         self.effects = std::mem::take(&mut iteration.effects);
         self.flush();
+    }
+
+    fn step_all(&mut self, iteration: &mut Iteration, inputs: &mut VecDeque<Input>) {
+        if inputs.iter().any(Input::is_foreground) {
+            self.setup.counters.record_client_activity(iteration.now.instant);
+        }
+        // The tracer must see each input before its effects.
+        let may_batch = !self.tracer.is_enabled();
+        while let Some(next) = inputs.front() {
+            if may_batch && next.is_routine() {
+                self.step_batch(iteration, inputs);
+            } else if let Some(input) = inputs.pop_front() {
+                match &input {
+                    Input::Client(request) => self.step_request(iteration, request.id, input),
+                    _ => self.step_or_defer(iteration, input),
+                }
+            }
+            self.step_pending(iteration);
+        }
+    }
+
+    fn step_batch(&mut self, iteration: &mut Iteration, inputs: &mut VecDeque<Input>) {
+        let store = &self.setup.parts.store;
+        let large_read = self.core.step_batch(iteration.now, inputs, store, &mut iteration.effects);
+        if let Some(LargeRead { request, bytes }) = large_read {
+            self.receiver.calls.record_read(request, bytes);
+        }
+        self.apply_effects(iteration);
+    }
+
+    fn apply_effects(&mut self, iteration: &mut Iteration) {
+        for effect in iteration.effects.drain() {
+            self.apply(effect);
+        }
     }
 
     #[inline]
@@ -287,25 +315,20 @@ impl CoreLoop {
         }
     }
 
-    fn step_requests(&mut self, iteration: &mut Iteration) {
-        let mut batch = std::mem::take(&mut self.requests);
+    fn step_requests(&mut self, iteration: &mut Iteration, batch: &mut VecDeque<Input>) {
         let mut remaining = self.receiver.calls.batch_limit(iteration.now.instant);
         while remaining > 0 {
             let max = remaining.min(CALL_BATCH_SIZE);
             remaining -= max;
             let (now, in_progress) = (iteration.now.instant, self.core.request_count());
-            let has_more = self.receiver.calls.take(max, now, in_progress, &mut batch);
-            for request in batch.drain(..) {
-                self.step_request(iteration, request.id, Input::Client(request));
-                self.step_pending(iteration);
-            }
+            let has_more = self.receiver.calls.take(max, now, in_progress, batch);
+            self.step_all(iteration, batch);
             if !has_more
                 || self.setup.me.clock.instant().since(iteration.now.instant) > MAX_ITERATION_TIME
             {
                 break;
             }
         }
-        self.requests = batch;
     }
 
     #[inline]
@@ -408,9 +431,7 @@ impl CoreLoop {
             );
         let may_resume = matches!(input, Input::Warmed(_) | Input::Timer(Timer::Parked));
         self.core.step(iteration.now, input, &self.setup.parts.store, &mut iteration.effects);
-        for effect in iteration.effects.drain() {
-            self.apply(effect);
-        }
+        self.apply_effects(iteration);
         if may_resume {
             self.step_resumed(iteration);
         }

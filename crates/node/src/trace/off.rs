@@ -26,6 +26,10 @@ impl ShardTracer {
         Self
     }
 
+    pub(crate) const fn is_enabled(&self) -> bool {
+        false
+    }
+
     pub(crate) fn on_input(&mut self, _: &Input) {}
 
     pub(crate) fn on_send(&mut self, _: NodeId, _: &ShardMessage) {}

@@ -92,6 +92,10 @@ impl ShardTracer {
         }
     }
 
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.me.traces.is_enabled()
+    }
+
     /// Called before the core handles an input.
     pub(crate) fn on_input(&mut self, input: &Input) {
         if !self.me.traces.is_enabled() {

@@ -110,7 +110,13 @@ impl World {
         let now = node.now(self.now);
         let core = &mut node.shards[usize::from(shard)];
         let parked_count = core.parked_count();
-        core.step(now, stepped, &node.page_cache.over(&node.disk), &mut out);
+        let store = node.page_cache.over(&node.disk);
+        if stepped.is_routine() {
+            // The checkers need each input's own effects, so a batch has only one.
+            core.step_batch(now, &mut [stepped].into(), &store, &mut out);
+        } else {
+            core.step(now, stepped, &store, &mut out);
+        }
         let is_parked = core.parked_count() > parked_count;
         if self.tracer.events().is_multiple_of(INVARIANT_CHECK_INTERVAL) {
             node.shards[usize::from(shard)].check_invariants();
