@@ -12,6 +12,16 @@ use crate::client::{Api, RawResponse, find};
 use crate::fake::{Fake, SEALED, expired, get_response, key, state, value};
 
 #[tokio::test]
+async fn value_of_any_size_is_read_once() {
+    for bytes in [10, 1 << 20] {
+        let fake = Fake::with_state(state([value(&vec![7; bytes])]));
+        let api = Api::open(fake.clone()).await;
+        assert_eq!(api.get("/v1/kv/carts/alice").await.body.len(), bytes);
+        assert_eq!(fake.operations().len(), 1, "{bytes} bytes");
+    }
+}
+
+#[tokio::test]
 async fn single_value_is_returned_verbatim() {
     let metadata = Metadata {
         content_type: "image/x-\u{fc}".into(),

@@ -106,6 +106,19 @@ async fn stalled_reader_is_disconnected() {
     assert!(read_to_close(&mut stream).await < LARGE_BYTES);
 }
 
+/// No response is large enough to be tracked, but together they fill the socket.
+#[tokio::test]
+async fn client_that_pipelines_small_gets_without_reading_is_disconnected() {
+    let fake = Fake::with_state(state([value(&[7; 2000])]));
+    let limits =
+        ConnectionLimits { write_timeout: Duration::from_secs(1), ..ConnectionLimits::default() };
+    let api = Api::with_config(fake, HttpConfig::default(), limits).await;
+    let mut stream = connect_small_buffer(&api).await;
+    let requests = GET.repeat(100);
+    let disconnect = async { while stream.write_all(&requests).await.is_ok() {} };
+    tokio::time::timeout(TIMEOUT, disconnect).await.expect("it is cut off");
+}
+
 #[tokio::test]
 async fn stalled_http2_response_is_detected_on_busy_connection() {
     let api = Arc::new(api(Duration::from_millis(800)).await);

@@ -188,3 +188,19 @@ async fn bucket_ttl_applies_to_values() {
         .collect();
     assert_eq!(expires, [true, true, false]);
 }
+
+#[tokio::test]
+async fn get_reads_once() {
+    let node = memory_node();
+    let api = Api::open(node.clone()).await;
+    let mut conn = api.connect().await;
+    let large = "v".repeat(50_000);
+    for (write, value) in
+        [("SET k v", "v"), (&format!("SET k {large}"), &large), ("DEL k", ""), ("INCR k", "1")]
+    {
+        conn.call(write).await;
+        let before = node.operations().len();
+        assert!(conn.call("GET k").await.contains(value));
+        assert_eq!(node.operations().len(), before + 1, "after {write:.10}");
+    }
+}
