@@ -75,7 +75,9 @@ impl Row {
             if overlap { self.estimated } else { self.estimated.max(MIN_PROBABILITY) };
         let standard_error =
             (probability * (1.0 - probability) / f64::from(self.reads.max(1))).sqrt();
-        let difference = (self.observed() - self.estimated).abs();
+        // The continuity correction: reads are whole, so one stale read may occur where a hundredth is expected.
+        let half_read = 0.5 / f64::from(self.reads.max(1));
+        let difference = (self.observed() - self.estimated).abs() - half_read;
         difference <= self.estimated.mul_add(0.2, 3.0 * standard_error)
     }
 }
