@@ -122,6 +122,13 @@ const GET: Bounds = Bounds {
     max_codec_allocations: 2,
 };
 
+/// A get whose partition has no route yet.
+const GET_WITHOUT_ROUTE: Bounds = Bounds {
+    // The route, and the partition's list of routes.
+    max_step_allocations: GET.max_step_allocations + 2,
+    ..GET
+};
+
 /// A get that requests no context, because the client won't write back.
 const GET_WITHOUT_CONTEXT: Bounds =
     Bounds { max_step_allocations: GET.max_step_allocations - 1, ..GET };
@@ -215,8 +222,9 @@ impl Fixture {
         objects.iter().enumerate().map(put).collect()
     }
 
-    /// Reads each object, checks its value, and returns the costs.
+    /// Reads each object twice, checks its value, and returns the costs of the second read, which has a route.
     fn measure_gets(&mut self, value: impl Fn(usize) -> Bytes) -> Vec<Counts> {
+        self.measure_gets_with(true, &value);
         self.measure_gets_with(true, value)
     }
 
@@ -254,7 +262,10 @@ fn lww_put_without_context_needs_no_lookup() {
 
 #[test]
 fn get_seals_context_only_on_request() {
-    let counts = Fixture::at_replica(LWW_BUCKET).measure_gets_with(false, value);
+    let mut fixture = Fixture::at_replica(LWW_BUCKET);
+    let counts = fixture.measure_gets_with(true, value);
+    GET_WITHOUT_ROUTE.check("GET_WITHOUT_ROUTE in requests.rs", &counts);
+    let counts = fixture.measure_gets_with(false, value);
     GET_WITHOUT_CONTEXT.check("GET_WITHOUT_CONTEXT in requests.rs", &counts);
 }
 

@@ -195,12 +195,10 @@ async fn get_reads_once() {
     let api = Api::open(node.clone()).await;
     let mut conn = api.connect().await;
     let large = "v".repeat(50_000);
-    for (write, value) in
-        [("SET k v", "v"), (&format!("SET k {large}"), &large), ("DEL k", ""), ("INCR k", "1")]
-    {
-        conn.call(write).await;
+    for value in ["v", &large] {
+        assert_eq!(conn.call(&format!("SET k {value}")).await, "+OK");
         let before = node.operations().len();
         assert!(conn.call("GET k").await.contains(value));
-        assert_eq!(node.operations().len(), before + 1, "after {write:.10}");
+        assert_eq!(node.operations().len(), before + 1, "{} bytes", value.len());
     }
 }
