@@ -65,6 +65,12 @@ impl RequestInfo {
         now.instant.since(self.started_at)
     }
 
+    /// Whether the request has waited so long that a fallback may replace a primary which seems healthy.
+    fn is_overdue(&self, now: Now) -> bool {
+        const PATIENCE: Duration = Duration::from_millis(250);
+        self.elapsed(now) >= PATIENCE || self.deadline_after_eighths(4).is_expired(now.instant)
+    }
+
     /// The deadline of a first step that may take this many eighths of the request's time.
     pub(crate) fn deadline_after_eighths(&self, eighths: u32) -> Deadline {
         Deadline::after(self.started_at, self.deadline.remaining(self.started_at) / 8 * eighths)

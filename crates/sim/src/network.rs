@@ -7,6 +7,7 @@
 //! as TCP does with unacknowledged bytes. A frame reaches only the process that it was sent to, never a later
 //! incarnation. Frames between zones or regions may have extra latency.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use stator_core::time::Instant;
@@ -47,8 +48,8 @@ pub struct Network {
     sites: Vec<Site>,
     /// The additional delay of a frame between regions.
     pub region_delay: Duration,
-    /// A node, and the additional delay of the frames that it receives.
-    pub lagging: Option<(usize, Duration)>,
+    /// The additional delay of the frames in some directions.
+    pub lags: BTreeMap<Direction, Duration>,
 }
 
 impl Network {
@@ -61,7 +62,7 @@ impl Network {
             cross_zone_frames: 0,
             sites: Vec::new(),
             region_delay: Duration::ZERO,
-            lagging: None,
+            lags: BTreeMap::new(),
         }
     }
 
@@ -158,9 +159,7 @@ impl Network {
         if self.sites.get(direction.from) != self.sites.get(direction.to) {
             delay += self.region_delay;
         }
-        if let Some((_, lag)) = self.lagging.filter(|(node, _)| *node == direction.to) {
-            delay += lag;
-        }
+        delay += self.lags.get(&direction).copied().unwrap_or_default();
         let mut arrivals = vec![start.after(delay)];
         if self.rng.roll(network.duplication) {
             faults.record(FaultKind::Duplication);

@@ -306,9 +306,10 @@ impl Get {
     /// Whether `node` may substitute for a slow replica.
     fn may_hedge_to(&self, node: NodeId, cx: &StepContext<'_>) -> bool {
         let primaries = self.primaries();
+        let is_overdue = self.info.is_overdue(cx.now);
         let can_replace = |slow_node| {
             !primaries.contains(&slow_node)
-                || cx.peers.may_use_fallback(cx.view, node, slow_node, primaries)
+                || cx.peers.may_use_fallback(cx.view, node, slow_node, primaries, is_overdue)
         };
         primaries.contains(&node) || self.tally.outstanding().any(can_replace)
     }

@@ -217,12 +217,13 @@ impl Put {
         self.send_hint_with(node, false, cx);
     }
 
-    /// Like [`Self::send_hint`], but excludes some zones if `node` is merely slow
+    /// Like [`Self::send_hint`], but excludes some or all fallbacks if `node` is merely slow
     /// ([`crate::peers::Peers::may_use_fallback`]).
     fn send_hint_with(&mut self, node: NodeId, is_hedge: bool, cx: &mut StepContext<'_>) {
         let (peers, view, now) = (&*cx.peers, cx.view, cx.now.instant);
+        let is_overdue = self.info.is_overdue(cx.now);
         let rate = |Fallback { node, owner }, primaries: &[NodeId]| {
-            if is_hedge && !peers.may_use_fallback(view, node, owner, primaries) {
+            if is_hedge && !peers.may_use_fallback(view, node, owner, primaries, is_overdue) {
                 Suitability::Unsuitable
             } else if peers.is_healthy(view, now, node) {
                 Suitability::Healthy

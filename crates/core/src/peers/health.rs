@@ -206,8 +206,13 @@ impl Peers {
             (owner == view.me || self.is_healthy(view, now, owner))
                 && is_distant(round_trip(peer), round_trip(owner))
         };
-        is_distant(round_trip(peer), 0)
-            && owners.iter().filter(is_much_nearer).count() > owners.len() / 2
+        owners.iter().filter(is_much_nearer).count() > owners.len() / 2
+    }
+
+    /// A quick test that is false for a peer which is too near to [lag](Self::lags).
+    #[inline]
+    pub fn may_lag(&self, peer: NodeId) -> bool {
+        is_distant(self.probes.status(peer).1, 0)
     }
 
     /// The multiplier for background work in flight to a peer, which gives distant peers the same throughput
@@ -217,14 +222,16 @@ impl Peers {
     }
 
     /// Whether `fallback` may substitute for a primary that is merely late (safety rule 8, quorums). While
-    /// the primary responds to probes in time, fallbacks in another primary's zone are excluded, because a
-    /// zone failure could then lose both copies.
+    /// the primary responds to probes in time, the request must be overdue, since a quorum with a fallback may miss
+    /// another quorum. Fallbacks in another primary's zone are excluded even then, because a zone failure could
+    /// lose both copies.
     pub fn may_use_fallback(
         &self,
         view: &View,
         fallback: NodeId,
         owner: NodeId,
         primaries: &[NodeId],
+        is_overdue: bool,
     ) -> bool {
         let is_responsive = self.is_reachable(view, owner)
             && !self.probes.is_silent(owner)
@@ -232,8 +239,9 @@ impl Peers {
             && !self.probes.is_slow(owner);
         let Some(ring) = view.ring.as_deref().filter(|_| is_responsive) else { return true };
         let zone = ring.zone_of(fallback);
-        zone == ring.zone_of(owner)
-            || primaries.iter().all(|&primary| ring.zone_of(primary) != zone)
+        let is_separate = zone == ring.zone_of(owner)
+            || primaries.iter().all(|&primary| ring.zone_of(primary) != zone);
+        is_overdue && is_separate
     }
 
     pub fn is_connected(&self, peer: NodeId) -> bool {
@@ -642,7 +650,7 @@ mod tests {
         );
         let allowed = |peers: &Peers| {
             [4, 5, 6, 7].map(|fallback| {
-                peers.may_use_fallback(&view, NodeId::new(fallback), late_primary, &primaries)
+                peers.may_use_fallback(&view, NodeId::new(fallback), late_primary, &primaries, true)
             })
         };
         let mut peers = Peers::default();

@@ -6,6 +6,7 @@
 
 mod fast_read;
 mod host;
+mod laggards;
 mod owner;
 mod reply;
 mod request;
@@ -55,6 +56,7 @@ pub(super) struct StrongKeys {
     by_key: Table<ObjectKey, RequestId>,
     /// The highest ballot round that owners have promised to competing proposers, by partition.
     highest_rounds: BTreeMap<Partition, u64>,
+    laggards: laggards::Laggards,
     requests: Table<RequestId, PendingRequest>,
     /// The state sizes of recent repairs, some of which may have ended.
     repair_bytes: BTreeMap<RequestId, usize>,
@@ -107,6 +109,7 @@ impl StrongKeys {
             proposers: Table::default(),
             by_key: Table::with_hasher(hasher),
             highest_rounds: BTreeMap::new(),
+            laggards: laggards::Laggards::default(),
             requests: Table::default(),
             repair_bytes: BTreeMap::new(),
         }

@@ -69,7 +69,13 @@ impl StrongKeys {
         {
             return;
         }
-        let StepContext { replica, store, out, disk, .. } = host.cx();
+        let cx = host.cx();
+        if let strong::PaxosRequest::Prepare(_) | strong::PaxosRequest::Accept { .. } =
+            incoming.body
+        {
+            self.laggards.on_proposal(&incoming.key, incoming.requester.node, &cx);
+        }
+        let StepContext { replica, store, out, disk, .. } = cx;
         let round = required_round(&incoming.body, replica.rounds.get(partition));
         replica.advance_round(partition, incoming.round.max(round), out);
         let collected = replica.rounds.get(partition);

@@ -5,6 +5,7 @@
 //! can therefore succeed even if the client's node can't reach a majority. Slow reads are hedged to the next
 //! node, but writes never are. A node whose disk is nearly full leaves new values to another proposer.
 
+use super::laggards::Laggards;
 use super::{Call, Executor, Host, PendingRequest, StrongKeys, majority, voters};
 use crate::collections::{NodeSet, Nodes};
 use crate::feature::Feature;
@@ -79,7 +80,10 @@ impl StrongKeys {
         if is_full && !attempts.nodes.contains(&cx.view.me) {
             attempts.nodes.push(cx.view.me);
         }
-        let next = call.origin.is_client().then(|| next_proposer(key, &attempts.nodes, &cx));
+        let next = call
+            .origin
+            .is_client()
+            .then(|| next_proposer(key, &attempts.nodes, &self.laggards, &cx));
         let to = if let Some(to) = next.flatten().filter(|&node| node != cx.view.me) {
             let message = ShardMessage::ForwardStrong {
                 request: info.id,
@@ -148,7 +152,8 @@ impl StrongKeys {
             return self.hedge_fast_read(id, host);
         };
         if forwarded.work == Work::Read
-            && next_proposer(&call.key, &forwarded.attempts.nodes, &host.cx()).is_some()
+            && next_proposer(&call.key, &forwarded.attempts.nodes, &self.laggards, &host.cx())
+                .is_some()
         {
             let slow = forwarded.to;
             forwarded.attempts.slow.get_or_insert(slow);
@@ -249,18 +254,20 @@ const fn put_value(work: &Work) -> Option<&Value> {
 
 /// Picks the best untried proposer, which may be this node. In order of preference: a fast owner, a healthy
 /// owner, this node, and any responsive owner or fallback.
-fn next_proposer(key: &ObjectKey, tried: &[NodeId], cx: &StepContext<'_>) -> Option<NodeId> {
+fn next_proposer(
+    key: &ObjectKey,
+    tried: &[NodeId],
+    laggards: &Laggards,
+    cx: &StepContext<'_>,
+) -> Option<NodeId> {
     let (view, peers) = (cx.view, &*cx.peers);
     let (me, partition) = (view.me, partition_of(view, key));
     let ring = view.placement(view.ring.as_ref()?, partition, None).read_ring;
     let owners = || ring.table[partition.index()].iter().copied();
     let is_healthy = |peer| peers.is_healthy(view, cx.now.instant, peer);
-    // Another region is always distant. Skipping its owners would give each region a proposer of its own.
-    let lags = |peer| {
-        peers.lags(view, cx.now.instant, peer, &ring.table[partition.index()])
-            && ring.region_of(peer) == Some(view.region)
+    let is_fast = |peer| {
+        is_healthy(peer) && !peers.probes.is_slow(peer) && !laggards.passes_over(peer, key, cx)
     };
-    let is_fast = |peer| is_healthy(peer) && !peers.probes.is_slow(peer) && !lags(peer);
     let reaches_majority = || majority_among(view, key, |peer| is_responsive(peer, cx)).is_met();
     let has_data = !cx.readable.is_lost(partition);
     let fast = owners().filter(|&node| {

@@ -1,11 +1,14 @@
-//! One replica of three is slow, and the clients of the other two don't notice. Times are simulated, so they are exact.
+//! Replicas or their links are slow, and clients hardly notice. Times are simulated, so they are exact.
 
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::time::Duration;
 
 use stator_core::object::ObjectKey;
 use stator_db::{Db, Expiry, Node};
 
-use super::{Drill, key, run_drill};
+use super::{Drill, SimulatedNode, key, run_drill};
+use crate::network::Direction;
 
 fn keys(bucket: &'static str) -> impl Iterator<Item = ObjectKey> {
     (0..40).map(move |number| key(bucket, number.to_string()))
@@ -32,6 +35,32 @@ fn time(
     })
 }
 
+/// Delays the frames from `senders` to `receivers`, and no others.
+fn lag(drill: &mut Drill, senders: &[usize], receivers: &[usize], delay: Duration) {
+    let directions =
+        senders.iter().flat_map(|&from| receivers.iter().map(move |&to| Direction { from, to }));
+    drill.world.network.lags = directions.map(|direction| (direction, delay)).collect();
+}
+
+#[test]
+fn get_sees_the_last_put_while_links_lag() {
+    const LAG: Duration = Duration::from_millis(100);
+    run_drill(6, 1, |drill| {
+        let cart = key("redis.0", "cart");
+        let nodes = drill.nodes_for(&cart);
+        drill.set(nodes[0], &cart, "empty", Expiry::Never);
+        drill.wait(1);
+        // The reader has only the old value, and the fallbacks are nearer to it than the other primaries.
+        lag(drill, &nodes[1..3], &nodes[..1], LAG);
+        drill.set(nodes[1], &cart, "apple", Expiry::Never);
+        assert_eq!(drill.get(nodes[0], &cart).as_deref(), Ok("apple"));
+        // Now the fallbacks are nearer to the writer.
+        lag(drill, &nodes[..1], &nodes[1..3], LAG);
+        drill.set(nodes[0], &cart, "pear", Expiry::Never);
+        assert_eq!(drill.get(nodes[1], &cart).as_deref(), Ok("pear"));
+    });
+}
+
 #[test]
 fn get_is_hedged_soon_after_its_replica_pauses() {
     run_drill(3, 1, |drill| {
@@ -51,11 +80,50 @@ fn strong_put_avoids_a_first_owner_that_lags() {
     const LAG: Duration = Duration::from_millis(100);
     run_drill(3, 1, |drill| {
         let nodes = drill.nodes_for(&key("strong.a", "any"));
-        drill.world.network.lagging = Some((nodes[0], LAG));
+        lag(drill, &nodes[1..], &nodes[..1], LAG);
         for node in [nodes[1], nodes[2]] {
             let times: Vec<_> = keys("strong.a").map(|name| time(drill, node, name, put)).collect();
             // The first ones measure the lag.
             assert!(times[20..].iter().all(|time| *time < LAG), "{times:?}");
         }
     });
+}
+
+/// The lagging owner can't know that it lags, so it proposes its own clients' writes.
+#[test]
+fn busy_strong_key_serves_every_node_while_its_first_owner_lags() {
+    for node_count in [3, 4] {
+        run_drill(node_count, 1, |drill| {
+            let counter = key("strong.a", "counter");
+            let nodes = drill.nodes_for(&counter);
+            lag(drill, &nodes[..1], &nodes[1..], Duration::from_millis(30));
+            // Ordinary puts measure the lag.
+            for &node in &nodes {
+                for name in keys("default") {
+                    time(drill, node, name, put);
+                    drill.advance(Duration::from_millis(40));
+                }
+            }
+            let results = Rc::new(RefCell::new(Vec::new()));
+            for &node in &nodes {
+                let counter = counter.clone();
+                let increments = |node: SimulatedNode| async move {
+                    let end = node.instant().after(Duration::from_secs(5));
+                    while node.instant() < end {
+                        node.db().increment(&counter, 1).await?;
+                        node.sleep(Duration::from_millis(40)).await;
+                    }
+                    Ok::<(), stator_db::Error>(())
+                };
+                let results = Rc::clone(&results);
+                drill.world.spawn(node, increments, move |_, result| {
+                    results.borrow_mut().push(result);
+                });
+            }
+            drill.world.finish_tasks();
+            let results = results.take();
+            assert_eq!(results.len(), nodes.len());
+            assert!(results.iter().all(|result| matches!(result, Some(Ok(())))), "{results:?}");
+        });
+    }
 }
