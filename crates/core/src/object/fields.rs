@@ -217,6 +217,19 @@ impl Reader<&[u8]> {
         Ok(encoded.slice(start..start + len))
     }
 
+    #[inline]
+    pub(super) fn skip_fixed(&mut self, len: usize) -> Result<(), DecodeError> {
+        self.0 = self.0.get(len..).ok_or(DecodeError::Truncated)?;
+        Ok(())
+    }
+
+    /// Skips a number without checking its form.
+    #[inline]
+    pub(super) fn skip_number(&mut self) -> Result<(), DecodeError> {
+        let last = self.0.iter().position(|&byte| byte < 0x80).ok_or(DecodeError::Truncated)?;
+        self.skip_fixed(last + 1)
+    }
+
     /// The remaining bytes.
     pub(super) fn rest_of(self, encoded: &Bytes) -> Bytes {
         encoded.slice(encoded.len() - self.0.len()..)

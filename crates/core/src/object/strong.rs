@@ -340,9 +340,19 @@ fn skip_to_content(encoded: &[u8]) -> Result<Reader<&[u8]>, DecodeError> {
         reader.number()?;
     }
     for _ in 0..reader.count(19)? {
-        read_write_record(&mut reader)?;
+        skip_write_record(&mut reader)?;
     }
     Ok(reader)
+}
+
+#[inline]
+fn skip_write_record(reader: &mut Reader<&[u8]>) -> Result<(), DecodeError> {
+    reader.skip_fixed(size_of::<WriteId>())?;
+    let has_sum = reader.byte()? & 1 == 1;
+    // The time and the version.
+    reader.skip_number()?;
+    reader.skip_number()?;
+    reader.skip_fixed(if has_sum { size_of::<i64>() } else { 0 })
 }
 
 #[inline]
