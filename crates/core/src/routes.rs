@@ -23,7 +23,7 @@ use crate::ring::view::View;
 use crate::time::Instant;
 use crate::token::Partition;
 
-/// Routes are dropped after this time, so that they follow slow changes of speed.
+/// Routes are dropped after this time, so that they follow small changes of speed, and return to a peer that has recovered.
 const MAX_AGE: Duration = Duration::from_secs(1);
 /// Bounds the search among the routes of a partition. Further ones aren't kept.
 const MAX_PER_PARTITION: usize = 16;

@@ -125,7 +125,7 @@ impl TieBreak {
 }
 
 impl Peers {
-    /// Counts the changes of any peer's health, and the large changes of its speed. The end of a suspicion isn't
+    /// Counts the changes of any peer's health, and the large drops of its speed. The end of a suspicion isn't
     /// counted, since time alone ends it.
     #[inline]
     pub fn changes(&self) -> Changes {
@@ -180,7 +180,8 @@ impl Peers {
     ) {
         let estimate = &mut self.latencies.get_or_default(peer)[kind as usize];
         estimate.observe(now, latency);
-        if kind == RequestKind::Read && estimate.take_change() {
+        // Under load, a short latency doubles and halves many times a second.
+        if kind == RequestKind::Read && estimate.take_slowdown(LatencyEstimate::MIN_MICROS) {
             self.changes.record();
         }
     }
@@ -402,7 +403,9 @@ impl Peers {
     /// late to be measured, so this steers later reads away from them.
     pub fn record_late_read(&mut self, now: Instant, peers: &[NodeId], elapsed: Duration) {
         for &peer in peers {
-            self.record_latency(now, peer, RequestKind::Read, elapsed);
+            let estimate = &mut self.latencies.get_or_default(peer)[RequestKind::Read as usize];
+            estimate.observe(now, elapsed);
+            self.changes.record_if(estimate.take_slowdown(0));
         }
     }
 
@@ -432,7 +435,7 @@ struct LatencyEstimate {
     mean_micros: f64,
     deviation_micros: f64,
     /// The mean at the last large change.
-    noted_micros: f64,
+    noted_micros: u64,
     samples: u64,
     last_sample_at: Instant,
 }
@@ -460,14 +463,14 @@ impl LatencyEstimate {
         self.samples += 1;
     }
 
-    /// Whether the mean has doubled or halved since this last returned true. Less is noise ([`Self::rank`]).
-    fn take_change(&mut self) -> bool {
-        let has_changed = self.mean_micros > 2.0 * self.noted_micros
-            || self.noted_micros > 2.0 * self.mean_micros;
-        if has_changed {
-            self.noted_micros = self.mean_micros;
+    /// Whether the mean exceeds twice its last noted level by `margin_micros`. If so, it becomes that level.
+    fn take_slowdown(&mut self, margin_micros: u64) -> bool {
+        let mean_micros = truncate_micros(self.mean_micros);
+        let has_slowed = mean_micros > 2 * self.noted_micros + margin_micros;
+        if has_slowed || self.noted_micros > 2 * mean_micros {
+            self.noted_micros = mean_micros;
         }
-        has_changed
+        has_slowed
     }
 
     /// The estimate, decayed up to `now`.

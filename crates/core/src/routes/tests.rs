@@ -54,7 +54,11 @@ fn route_is_kept_through_small_changes_of_speed_until_it_is_old() {
     let mut fixture = Fixture::new();
     let first = fixture.route();
     let partner = fixture.partner();
-    fixture.peers.record_latency(fixture.now, partner, RequestKind::Read, millis(2));
+    for latency in [4, 1, 4] {
+        for _ in 0..20 {
+            fixture.peers.record_latency(fixture.now, partner, RequestKind::Read, millis(latency));
+        }
+    }
     assert!(Arc::ptr_eq(&first, &fixture.route()));
     fixture.now = fixture.now.after(MAX_AGE);
     assert!(!Arc::ptr_eq(&first, &fixture.route()));
@@ -62,10 +66,11 @@ fn route_is_kept_through_small_changes_of_speed_until_it_is_old() {
 
 #[test]
 fn route_leaves_partner_that_fails_or_slows_down() {
-    let events: [fn(&mut Peers, NodeId); 6] = [
+    let events: [fn(&mut Peers, NodeId); 7] = [
         Peers::link_down,
         |peers, peer| assert!(peers.suspect(Instant::default(), peer)),
         |peers, peer| peers.probes.demote(peer),
+        |peers, peer| peers.record_latency(Instant::default(), peer, RequestKind::Read, millis(60)),
         |peers, peer| peers.record_late_read(Instant::default(), &[peer], millis(20)),
         |peers, peer| {
             peers.probes.on_probe_sent(Instant::default(), peer);
