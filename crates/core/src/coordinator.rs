@@ -65,10 +65,10 @@ impl RequestInfo {
         now.instant.since(self.started_at)
     }
 
-    /// Whether the request has waited so long that a fallback may replace a primary which seems healthy.
-    fn is_overdue(&self, now: Now) -> bool {
+    /// Whether a round trip has taken so long that a fallback may replace a primary which seems healthy.
+    fn is_overdue(&self, sent_at: Instant, now: Instant) -> bool {
         const PATIENCE: Duration = Duration::from_millis(250);
-        self.elapsed(now) >= PATIENCE || self.deadline_after_eighths(4).is_expired(now.instant)
+        now.since(sent_at) >= PATIENCE || self.deadline_after_eighths(4).is_expired(now)
     }
 
     /// The deadline of a first step that may take this many eighths of the request's time.

@@ -306,7 +306,8 @@ impl Get {
     /// Whether `node` may substitute for a slow replica.
     fn may_hedge_to(&self, node: NodeId, cx: &StepContext<'_>) -> bool {
         let primaries = self.primaries();
-        let is_overdue = self.info.is_overdue(cx.now);
+        let sent_at = self.responses.last_fetch_at().unwrap_or(self.info.started_at);
+        let is_overdue = self.info.is_overdue(sent_at, cx.now.instant);
         let can_replace = |slow_node| {
             !primaries.contains(&slow_node)
                 || cx.peers.may_use_fallback(cx.view, node, slow_node, primaries, is_overdue)

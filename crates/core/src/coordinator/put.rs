@@ -221,7 +221,7 @@ impl Put {
     /// ([`crate::peers::Peers::may_use_fallback`]).
     fn send_hint_with(&mut self, node: NodeId, is_hedge: bool, cx: &mut StepContext<'_>) {
         let (peers, view, now) = (&*cx.peers, cx.view, cx.now.instant);
-        let is_overdue = self.info.is_overdue(cx.now);
+        let is_overdue = self.info.is_overdue(self.info.started_at, now);
         let rate = |Fallback { node, owner }, primaries: &[NodeId]| {
             if is_hedge && !peers.may_use_fallback(view, node, owner, primaries, is_overdue) {
                 Suitability::Unsuitable

@@ -157,6 +157,12 @@ impl Responses {
             sent_times.into_iter().flatten().map(|at| (read.node, at))
         })
     }
+
+    /// When the last outstanding state was requested from a replica that had sent its digest.
+    pub(super) fn last_fetch_at(&self) -> Option<Instant> {
+        let responded = self.0.iter().filter(|read| read.response.is_some());
+        responded.filter_map(|read| read.state_requested_at).max()
+    }
 }
 
 impl ReplicaRead {
