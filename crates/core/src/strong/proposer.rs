@@ -483,6 +483,7 @@ impl Proposer {
                         return self.prepare(attempt.requests, 1, draw, now, step);
                     }
                     attempt.retry = Retry::At(now.instant.after(backoff(attempt.retries, draw)));
+                    self.highest_round += rounds_during_backoff(attempt.retries);
                     attempt.phase = Phase::Backoff;
                     // Ignore late responses to the failed attempt.
                     attempt.rpc_id = 0;
@@ -617,4 +618,9 @@ impl Proposer {
 fn backoff(retries: u32, draw: u64) -> Duration {
     let max_delay = Duration::from_millis(8).saturating_mul(1 << retries.min(8)).min(MAX_BACKOFF);
     Duration::from_micros(draw % (max_delay.as_micros() as u64).max(1))
+}
+
+/// How many rounds a busy competitor may use during a backoff. A proposer skips them, or it would be outbid for ever.
+fn rounds_during_backoff(retries: u32) -> u64 {
+    128 << retries.min(6)
 }

@@ -15,7 +15,7 @@ pub const RETRY_WINDOW: Duration = Duration::from_mins(10);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
     pub id: WriteId,
-    /// Whether the client chose the id, and may therefore retry the write at any time.
+    /// Whether the client chose the id, and may therefore retry the write at any time. See also [`Self::keep_record`].
     pub has_client_id: bool,
     /// When the write was first requested. All retries carry the same time.
     pub requested_at: WallTime,
@@ -159,6 +159,12 @@ impl Write {
             fence: None,
             change,
         }
+    }
+
+    /// Has the write remembered as long as one with a client's id. Otherwise a busy competitor could evict its record
+    /// between two attempts, and its outcome would be unknown.
+    pub(crate) const fn keep_record(&mut self) {
+        self.has_client_id = true;
     }
 
     /// Whether the write can be refused. False only for the first attempt of an unconditional put or delete.

@@ -5,7 +5,6 @@
 //! can therefore succeed even if the client's node can't reach a majority. Slow reads are hedged to the next
 //! node, but writes never are. A node whose disk is nearly full leaves new values to another proposer.
 
-use super::laggards::Laggards;
 use super::{Call, Executor, Host, PendingRequest, StrongKeys, majority, voters};
 use crate::collections::{NodeSet, Nodes};
 use crate::feature::Feature;
@@ -60,7 +59,7 @@ impl StrongKeys {
     pub(super) fn route(
         &mut self,
         call: Call,
-        work: Work,
+        mut work: Work,
         mut attempts: Attempts,
         host: &mut Host<'_, '_>,
     ) {
@@ -80,11 +79,18 @@ impl StrongKeys {
         if is_full && !attempts.nodes.contains(&cx.view.me) {
             attempts.nodes.push(cx.view.me);
         }
-        let next = call
+        let mut next = call
             .origin
             .is_client()
-            .then(|| next_proposer(key, &attempts.nodes, &self.laggards, &cx));
-        let to = if let Some(to) = next.flatten().filter(|&node| node != cx.view.me) {
+            .then(|| next_proposer(key, &attempts.nodes, None, &cx))
+            .flatten();
+        if let (Some(owner), Work::Write(write)) = (next, &mut work)
+            && self.laggards.try_pass_over(owner, key, &cx)
+        {
+            write.keep_record();
+            next = next_proposer(key, &attempts.nodes, Some(owner), &cx);
+        }
+        let to = if let Some(to) = next.filter(|&node| node != cx.view.me) {
             let message = ShardMessage::ForwardStrong {
                 request: info.id,
                 ring: cx.view.epoch(partition_of(cx.view, key)).ring,
@@ -152,8 +158,7 @@ impl StrongKeys {
             return self.hedge_fast_read(id, host);
         };
         if forwarded.work == Work::Read
-            && next_proposer(&call.key, &forwarded.attempts.nodes, &self.laggards, &host.cx())
-                .is_some()
+            && next_proposer(&call.key, &forwarded.attempts.nodes, None, &host.cx()).is_some()
         {
             let slow = forwarded.to;
             forwarded.attempts.slow.get_or_insert(slow);
@@ -257,7 +262,7 @@ const fn put_value(work: &Work) -> Option<&Value> {
 fn next_proposer(
     key: &ObjectKey,
     tried: &[NodeId],
-    laggards: &Laggards,
+    laggard: Option<NodeId>,
     cx: &StepContext<'_>,
 ) -> Option<NodeId> {
     let (view, peers) = (cx.view, &*cx.peers);
@@ -265,9 +270,7 @@ fn next_proposer(
     let ring = view.placement(view.ring.as_ref()?, partition, None).read_ring;
     let owners = || ring.table[partition.index()].iter().copied();
     let is_healthy = |peer| peers.is_healthy(view, cx.now.instant, peer);
-    let is_fast = |peer| {
-        is_healthy(peer) && !peers.probes.is_slow(peer) && !laggards.passes_over(peer, key, cx)
-    };
+    let is_fast = |peer| is_healthy(peer) && !peers.probes.is_slow(peer) && laggard != Some(peer);
     let reaches_majority = || majority_among(view, key, |peer| is_responsive(peer, cx)).is_met();
     let has_data = !cx.readable.is_lost(partition);
     let fast = owners().filter(|&node| {

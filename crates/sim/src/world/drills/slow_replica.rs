@@ -89,6 +89,38 @@ fn strong_put_avoids_a_first_owner_that_lags() {
     });
 }
 
+/// Lets two clients of each node increment a new key for three seconds. All their requests must succeed.
+fn increment_everywhere(drill: &mut Drill, nodes: &[usize], counter: &ObjectKey, pause: Duration) {
+    let results = Rc::new(RefCell::new(Vec::new()));
+    for &node in nodes.iter().chain(nodes) {
+        let counter = counter.clone();
+        let increments = move |node: SimulatedNode| async move {
+            let end = node.instant().after(Duration::from_secs(3));
+            while node.instant() < end {
+                node.db().increment(&counter, 1).await?;
+                node.sleep(pause).await;
+            }
+            Ok::<(), stator_db::Error>(())
+        };
+        let results = Rc::clone(&results);
+        drill.world.spawn(node, increments, move |_, result| results.borrow_mut().push(result));
+    }
+    drill.world.finish_tasks();
+    let results = results.take();
+    assert_eq!(results.len(), 2 * nodes.len());
+    assert!(results.iter().all(|result| matches!(result, Some(Ok(())))), "{results:?}");
+}
+
+/// Sends ordinary puts, from which the nodes learn their distances.
+fn measure_lags(drill: &mut Drill, nodes: &[usize]) {
+    for &node in nodes {
+        for name in keys("default") {
+            time(drill, node, name, put);
+            drill.advance(Duration::from_millis(40));
+        }
+    }
+}
+
 /// The lagging owner can't know that it lags, so it proposes its own clients' writes.
 #[test]
 fn busy_strong_key_serves_every_node_while_its_first_owner_lags() {
@@ -97,33 +129,25 @@ fn busy_strong_key_serves_every_node_while_its_first_owner_lags() {
             let counter = key("strong.a", "counter");
             let nodes = drill.nodes_for(&counter);
             lag(drill, &nodes[..1], &nodes[1..], Duration::from_millis(30));
-            // Ordinary puts measure the lag.
-            for &node in &nodes {
-                for name in keys("default") {
-                    time(drill, node, name, put);
-                    drill.advance(Duration::from_millis(40));
-                }
+            measure_lags(drill, &nodes);
+            increment_everywhere(drill, &nodes, &counter, Duration::from_millis(40));
+        });
+    }
+}
+
+/// Only the second owner passes the first over, so its write competes with a busy proposer.
+#[test]
+fn busy_strong_key_serves_every_node_while_one_link_lags() {
+    for second_to_third in [0, 10].map(Duration::from_millis) {
+        run_drill(3, 1, |drill| {
+            let nodes = drill.nodes_for(&key("strong.a", "any"));
+            lag(drill, &nodes[..1], &nodes[1..2], Duration::from_millis(60));
+            let direction = Direction { from: nodes[1], to: nodes[2] };
+            drill.world.network.lags.insert(direction, second_to_third);
+            measure_lags(drill, &nodes);
+            for counter in keys("strong.a").take(3) {
+                increment_everywhere(drill, &nodes, &counter, Duration::from_millis(2));
             }
-            let results = Rc::new(RefCell::new(Vec::new()));
-            for &node in &nodes {
-                let counter = counter.clone();
-                let increments = |node: SimulatedNode| async move {
-                    let end = node.instant().after(Duration::from_secs(5));
-                    while node.instant() < end {
-                        node.db().increment(&counter, 1).await?;
-                        node.sleep(Duration::from_millis(40)).await;
-                    }
-                    Ok::<(), stator_db::Error>(())
-                };
-                let results = Rc::clone(&results);
-                drill.world.spawn(node, increments, move |_, result| {
-                    results.borrow_mut().push(result);
-                });
-            }
-            drill.world.finish_tasks();
-            let results = results.take();
-            assert_eq!(results.len(), nodes.len());
-            assert!(results.iter().all(|result| matches!(result, Some(Ok(())))), "{results:?}");
         });
     }
 }
