@@ -15,7 +15,7 @@ pub const RETRY_WINDOW: Duration = Duration::from_mins(10);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
     pub id: WriteId,
-    /// Whether the client chose the id, and may therefore retry the write at any time. See also [`Self::keep_record`].
+    /// Whether the client chose the id, and may therefore retry the write at any time. `keep_record` sets it too.
     pub has_client_id: bool,
     /// When the write was first requested. All retries carry the same time.
     pub requested_at: WallTime,
