@@ -67,8 +67,8 @@ impl RequestInfo {
 
     /// Whether a round trip has taken so long that a fallback may replace a primary which seems healthy.
     fn is_overdue(&self, sent_at: Instant, now: Instant) -> bool {
-        const PATIENCE: Duration = Duration::from_millis(250);
-        now.since(sent_at) >= PATIENCE || self.deadline_after_eighths(4).is_expired(now)
+        const FALLBACK_DELAY: Duration = Duration::from_millis(250);
+        now.since(sent_at) >= FALLBACK_DELAY || self.deadline_after_eighths(4).is_expired(now)
     }
 
     /// The deadline of a first step that may take this many eighths of the request's time.

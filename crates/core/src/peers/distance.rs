@@ -65,6 +65,11 @@ pub(super) fn scale(round_trip: Duration) -> usize {
     ((round_trip.as_micros() / NEAR_ROUND_TRIP.as_micros()) as usize).clamp(1, MAX_SCALE)
 }
 
+/// Whether a round trip is much longer than the `nearest`, both in microseconds. The margin allows for queueing delay.
+pub(super) const fn is_distant(round_trip: u64, nearest: u64) -> bool {
+    round_trip > 2 * nearest + 5_000
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

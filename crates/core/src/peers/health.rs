@@ -18,7 +18,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use super::Changes;
-use super::distance;
+use super::distance::{self, is_distant};
 use super::probes::{PROBE_INTERVAL, Probes};
 use crate::collections::{NodeMap, Nodes};
 use crate::identity::NodeId;
@@ -61,11 +61,6 @@ pub enum RequestKind {
 /// How long a peer is avoided after a missed deadline, unless a message from it arrives first. After that,
 /// probes determine its health. Older releases don't support probes, so they are simply retried.
 const SUSPICION_PERIOD: Duration = Duration::from_secs(2);
-
-/// Whether a round trip is much longer than the `nearest`, both in microseconds. The margin allows for queueing delay.
-pub(super) const fn is_distant(round_trip: u64, nearest: u64) -> bool {
-    round_trip > 2 * nearest + 5_000
-}
 
 /// At most one read in this many is hedged, so that hedges can't feed an overload.
 const READS_PER_HEDGE: u32 = 10;

@@ -11,8 +11,7 @@
 use std::time::Duration;
 
 use super::Changes;
-use super::distance::{NEAR_ROUND_TRIP, RoundTrip};
-use super::health::is_distant;
+use super::distance::{NEAR_ROUND_TRIP, RoundTrip, is_distant};
 use crate::collections::NodeMap;
 use crate::identity::NodeId;
 use crate::protocol::message::ShardMessage;
