@@ -223,11 +223,18 @@ impl Reader<&[u8]> {
         Ok(())
     }
 
-    /// Skips a number without checking its form.
+    /// Skips two numbers. Usually one look at 16 bytes finds the end of the second.
     #[inline]
-    pub(super) fn skip_number(&mut self) -> Result<(), DecodeError> {
-        let last = self.0.iter().position(|&byte| byte < 0x80).ok_or(DecodeError::Truncated)?;
-        self.skip_fixed(last + 1)
+    pub(super) fn skip_two_numbers(&mut self) -> Result<(), DecodeError> {
+        const HIGH_BITS: u128 = u128::from_le_bytes([0x80; 16]);
+        let word = self.0.first_chunk().map_or(u128::MAX, |bytes| u128::from_le_bytes(*bytes));
+        let ends = !word & HIGH_BITS;
+        let later_ends = ends & ends.wrapping_sub(1);
+        if later_ends == 0 {
+            self.number()?;
+            return self.number().map(drop);
+        }
+        self.skip_fixed(later_ends.trailing_zeros() as usize / 8 + 1)
     }
 
     /// The remaining bytes.

@@ -350,8 +350,7 @@ fn skip_write_record(reader: &mut Reader<&[u8]>) -> Result<(), DecodeError> {
     reader.skip_fixed(size_of::<WriteId>())?;
     let has_sum = reader.byte()? & 1 == 1;
     // The time and the version.
-    reader.skip_number()?;
-    reader.skip_number()?;
+    reader.skip_two_numbers()?;
     reader.skip_fixed(if has_sum { size_of::<i64>() } else { 0 })
 }
 
