@@ -21,7 +21,7 @@ use stator_core::protocol::message::{
 use stator_core::protocol::request::{NewValue, Precedence, RequestError};
 use stator_core::ring::view::View;
 use stator_core::strong::{Condition, Work};
-use stator_core::time::ClusterClock;
+use stator_core::time::{ClusterClock, Stamp};
 use stator_core::types::Edit;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -243,6 +243,9 @@ impl Release {
 }
 
 fn strip_unreleased_fields(message: &mut ShardMessage) {
+    if let ShardMessage::ForwardPut { clock, .. } = message {
+        *clock = Stamp::default();
+    }
     if let ShardMessage::ForwardPut { body, .. } = message
         && matches!(body.precedence, Precedence::AtMost(_))
     {

@@ -90,6 +90,7 @@ impl Forward {
             body: Box::new(self.request.clone()),
             remaining: self.info.deadline.remaining(cx.now.instant),
             expires: cx.peers.probes.deadline_at(self.target, self.info.deadline),
+            clock: cx.replica.stamps.newest(cx.now.wall),
         };
         cx.send(self.target, message);
     }
@@ -220,6 +221,10 @@ impl Forward {
         }
         let now = cx.now;
         cx.peers.record_latency(now.instant, from, RequestKind::Put, self.info.elapsed(now));
+        // The client's next write may be minted by a replica that has missed this one, and has a slower clock.
+        if let Some(stamp) = result.as_ref().ok().and_then(PutResponse::stamp) {
+            cx.replica.stamps.record(stamp, now.wall);
+        }
         match result {
             Err(
                 refusal @ (RequestError::NotEnoughReplicas { .. }

@@ -23,6 +23,7 @@ use crate::protocol::snapshot::{MemberQuery, MoreRows, Snapshot};
 use crate::ring::RingVersion;
 use crate::ring::transfer::Epoch;
 use crate::strong;
+use crate::time::Stamp;
 use crate::token::{Partition, Token};
 
 /// Identifies a request between nodes. Consists of the sender's shard and a number that is unique within that
@@ -329,6 +330,8 @@ pub enum ShardMessage {
         remaining: Duration,
         /// The deadline on the receiver's clock, after which the put is not minted (rule 2). Older releases send none.
         expires: Option<ProcessTime>,
+        /// The newest stamp of the sender's shard, which the put's must exceed (rule 7). Older releases send zero.
+        clock: Stamp,
     },
     /// The outcome of a forwarded put.
     PutResponse {

@@ -280,8 +280,8 @@ pub enum Precedence {
     /// that they don't overwrite a concurrently written value.
     AboveSeen,
     /// Like [`Self::Newest`] until the clock passes this stamp, which the write gets from then on. Used once the
-    /// client may give up, so that the write loses to its later ones (rule 2). A member's write keeps its usual
-    /// stamp, and only loses to a later removal that was collected.
+    /// client may give up, so that the write loses to its later ones (rule 2). In a command, this limits
+    /// only the stamps of fields and scores.
     AtMost(Stamp),
 }
 
@@ -453,6 +453,18 @@ pub struct PutResponse {
     pub row: Option<Bytes>,
     /// Only set for commands, and never sent to clients.
     pub receipt: Option<Arc<Receipt>>,
+}
+
+impl PutResponse {
+    /// The stamp that the write has got, if the response shows it.
+    pub fn stamp(&self) -> Option<Stamp> {
+        if let Some(receipt) = &self.receipt {
+            return Some(receipt.stamp);
+        }
+        let Some(row) = &self.row else { return Some(self.context.parse_unverified()?.stamp) };
+        let state = ObjectState::decode(row).ok()?;
+        Some(state.newest_stamp()).max(state.newest_renewal())
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]

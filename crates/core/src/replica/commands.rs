@@ -131,11 +131,8 @@ impl CommandWrites<'_> {
             self.check_head(change, &before[0], precedence)?;
         }
         if let Precedence::AtMost(stamp) = precedence {
-            for (key, change) in &mut command.members {
-                if change.yields_to_removal() && store.was_removed_after(key, stamp) {
-                    change.edits.clear();
-                }
-            }
+            let rows = &before[usize::from(command.head.is_some())..];
+            check_late_members(&mut command, rows, stamp, store)?;
         }
         let seen = before.iter().map(ObjectState::newest_stamp).max().unwrap_or_default();
         let stamp = stamps.mint_typed(self.wall, seen);
@@ -151,6 +148,9 @@ impl CommandWrites<'_> {
         };
         let mut after = before.clone();
         let dots = command.apply(&mut after, &mut minter).map_err(MintError::Type)?;
+        if let Precedence::AtMost(max) = precedence {
+            command.limit_member_stamps(&mut after, &dots, max);
+        }
 
         let states = before.into_iter().zip(after);
         let rows = keys.iter().zip(command.changes()).zip(states.zip(dots));
@@ -210,6 +210,26 @@ impl CommandWrites<'_> {
         }
         Ok(())
     }
+}
+
+/// Keeps the members of a late command from undoing the writes that its check has missed (rule 2). For example, the
+/// client's later `HSET` arrives between the check and the command. The writer must then check again.
+fn check_late_members(
+    command: &mut Command,
+    rows: &[ObjectState],
+    max: Stamp,
+    store: &impl RowStore,
+) -> Result<(), MintError> {
+    let members = command.members.iter_mut().zip(rows);
+    for ((key, change), row) in members.filter(|((_, change), _)| change.yields_to_removal()) {
+        if row.newest_stamp() > max {
+            return Err(MintError::Type(TypeError::Unsure));
+        }
+        if store.was_removed_after(key, max) {
+            change.edits.clear();
+        }
+    }
+    Ok(())
 }
 
 struct ReplicaRows<'a> {

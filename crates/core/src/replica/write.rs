@@ -87,15 +87,15 @@ pub enum MintError {
     NeedsPrimary,
 }
 
-/// Tracks the newest stamp minted by this shard, so that the next one is higher. Stamps from the future are
-/// ignored, so that one bad timestamp doesn't spread to other keys.
+/// Tracks the newest stamp that this shard has minted, or has seen with a forwarded put, so that the next one is higher.
+/// Stamps from the future are ignored, so that one bad timestamp doesn't spread to other keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stamps {
     newest: Stamp,
 }
 
 impl Stamps {
-    fn newest(&mut self, wall: WallTime) -> Stamp {
+    pub(crate) fn newest(&mut self, wall: WallTime) -> Stamp {
         if self.newest.wall() > wall.after(MAX_CLOCK_SKEW) {
             self.newest = Stamp::default();
         }
@@ -109,7 +109,7 @@ impl Stamps {
         stamp
     }
 
-    fn record(&mut self, stamp: Stamp, wall: WallTime) {
+    pub(crate) fn record(&mut self, stamp: Stamp, wall: WallTime) {
         if stamp.wall() <= wall.after(MAX_CLOCK_SKEW) {
             self.newest = self.newest(wall).max(stamp);
         }

@@ -124,7 +124,8 @@ impl Shard {
                 let message = ShardMessage::ChangesResponse { request, page };
                 env.out.push(Effect::Send { to: from, message });
             }
-            ShardMessage::ForwardPut { request, ring, body, remaining, expires } => {
+            ShardMessage::ForwardPut { request, ring, body, remaining, expires, clock } => {
+                self.shared.replica.stamps.record(clock, env.now.wall);
                 let deadline = Deadline::after(env.now.instant, remaining);
                 let expires = self.sender_deadline(deadline, expires);
                 let put = ForwardedPut { from, request, ring, put: *body, deadline, expires };

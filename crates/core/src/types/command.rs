@@ -162,6 +162,18 @@ impl Command {
         }
         Ok(dots)
     }
+
+    /// Dates back the fields and scores that a late command has written, so that they lose to the concurrent ones which
+    /// its client wrote later (rule 2). `rows` and `dots` are those of [`Self::apply`].
+    pub fn limit_member_stamps(&self, rows: &mut [ObjectState], dots: &[Option<Dot>], max: Stamp) {
+        for ((change, row), dot) in self.changes().zip(rows).zip(dots) {
+            let Some(dot) = dot.filter(|_| change.yields_to_removal()) else { continue };
+            for entry in row.fresh_entries(dot).filter(|new| matches!(new.cell, Cell::Register(_)))
+            {
+                entry.stamp = entry.stamp.min(max);
+            }
+        }
+    }
 }
 
 /// Whether the object has a value of another type than the change. If that is a collection, it may be empty.

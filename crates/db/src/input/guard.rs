@@ -282,8 +282,11 @@ impl InputGuard {
         }
         if let Response::Put(PutResponse { receipt: Some(receipt), .. }) = response {
             let edited = receipt.head.iter().chain(&receipt.members).filter(|row| row.is_edited);
-            for row in edited.map(|row| row.key.token()).filter(|row| !shared.contains(row)) {
-                connection.age().own_writes.record(row, receipt.stamp);
+            for row in edited.filter(|row| !shared.contains(&row.key.token())) {
+                // A late field is dated back.
+                let is_field = row.key.is_member() && !row.after.entries().is_empty();
+                let stamp = if is_field { row.after.newest_stamp() } else { receipt.stamp };
+                connection.age().own_writes.record(row.key.token(), stamp);
             }
             return;
         }
@@ -552,13 +555,7 @@ fn confirmation(write: &Operation, read: &GetResponse) -> Operation {
 /// The stamp that a write has got, if its response shows it.
 fn written_stamp(response: &Response) -> Option<Stamp> {
     match response {
-        Response::Put(put) => match &put.row {
-            Some(row) => {
-                let state = ObjectState::decode(row).ok()?;
-                Some(state.newest_stamp()).max(state.newest_renewal())
-            }
-            None => Some(put.context.parse_unverified()?.stamp),
-        },
+        Response::Put(put) => put.stamp(),
         Response::Strong(response) => match &response.outcome {
             StrongOutcome::State(state) => Some(Stamp::at(state.written_at)),
             // Nothing was written, so the key's last write must not count as the connection's own.

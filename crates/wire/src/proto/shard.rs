@@ -97,8 +97,9 @@ impl From<&ShardMessage> for ShardKind {
                     response: Some(response.into()),
                 })
             }
-            ShardMessage::ForwardPut { request, ring, body, remaining, expires } => {
+            ShardMessage::ForwardPut { request, ring, body, remaining, expires, clock } => {
                 Self::ForwardPut(ForwardPut {
+                    clock: clock.to_bits(),
                     request: request.to_bits(),
                     ring: ring.0,
                     body: Some(body.as_ref().into()),

@@ -15,7 +15,7 @@ use crate::protocol::request::{
 use crate::quorum::QuorumSettings;
 use crate::repair::exchange::tests::world::{node, object};
 use crate::ring::RingVersion;
-use crate::time::Deadline;
+use crate::time::{Deadline, Stamp};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -80,8 +80,14 @@ fn refusal(effects: &[Effect]) -> Option<RequestError> {
 
 fn forwarded_put() -> Input {
     let (request, ring) = (RequestId::new(0, 7), RingVersion::NONE);
-    let message =
-        ShardMessage::ForwardPut { request, ring, body: put(), remaining: TIMEOUT, expires: None };
+    let message = ShardMessage::ForwardPut {
+        request,
+        ring,
+        body: put(),
+        remaining: TIMEOUT,
+        expires: None,
+        clock: Stamp::default(),
+    };
     Input::Peer { from: node(2), message }
 }
 
@@ -156,8 +162,14 @@ fn parked_requests_count_against_the_limit() {
     // `Expired` would make the sender treat this node as slow.
     let (request, ring) = (RequestId::new(0, 7), RingVersion::NONE);
     let (from, expires) = (self::node(2), Some(ProcessTime::default()));
-    let message =
-        ShardMessage::ForwardPut { request, ring, body: put(), remaining: TIMEOUT, expires };
+    let message = ShardMessage::ForwardPut {
+        request,
+        ring,
+        body: put(),
+        remaining: TIMEOUT,
+        expires,
+        clock: Stamp::default(),
+    };
     let effects = node.step(Input::Peer { from, message });
     assert_eq!(refusal(&effects), Some(RequestError::Overloaded));
     node.driver.shard.check_invariants();

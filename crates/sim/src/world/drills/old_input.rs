@@ -6,6 +6,7 @@ use stator_db::Expiry;
 use stator_redis::{Failure, Reply, database};
 
 use super::{Drill, key, run_drill};
+use crate::network::Direction;
 use crate::world::connections::Pipeline;
 
 /// Each command of a slow pipeline waits this long for its node.
@@ -151,6 +152,62 @@ fn late_member_loses_to_a_delete_at_any_moment() {
             assert_eq!(drill.run_pipeline(2, pipeline(0, &[&read])), ["nil"], "step {step}");
         }
     });
+}
+
+/// The later `HSET` comes at each moment of the late one, so it may be minted before it, or beside it at another replica.
+#[test]
+fn late_field_loses_to_a_newer_one_at_any_moment() {
+    run_drill(3, 1, |drill| {
+        drill.world.network.zone_delay = Duration::from_millis(20);
+        for step in 0..40 {
+            let [old, later, read] = ["HSET @ f old", "HSET @ f new", "HGET @ f"]
+                .map(|line| line.replace('@', &format!("h{step}")));
+            let progress = drill.world.send_pipeline(0, late_transaction(0, &[&old]));
+            drill.wait_until(|_| progress.results.borrow().len() == 7);
+            let delay =
+                SLOW.saturating_sub(Duration::from_millis(200)) + step * Duration::from_millis(10);
+            drill.run_pipeline(1, Pipeline { delay, ..pipeline(0, &[&later]) });
+            drill.world.finish_tasks();
+            assert_eq!(drill.run_pipeline(2, pipeline(0, &[&read])), ["new"], "step {step}");
+        }
+    });
+}
+
+/// The first write is minted by a fast clock, and the second by a slow one that has missed the first.
+#[test]
+fn writes_through_one_node_keep_their_order_on_different_clocks() {
+    for lines in [["SET @ 1", "SET @ 2", "GET @"], ["HSET @ f 1", "HSET @ f 2", "HGET @ f"]] {
+        let [first, second, read] = lines.map(|line| {
+            let lines = (0..6).map(|number| line.replace('@', &format!("k{number}")));
+            Pipeline { lines: lines.collect(), ..Pipeline::default() }
+        });
+        run_drill(5, 1, |drill| {
+            let [a, b, slow, fallback, client] = drill.nodes_for(&key("redis.0", "k0"))[..] else {
+                panic!("the cluster has five nodes");
+            };
+            let far_side = [a, b, fallback];
+            let until = drill.world.now.after(Duration::from_secs(30));
+            for node in far_side {
+                drill.world.nodes[node].clock_skew_ms = 400;
+                drill.world.cut(Direction { from: node, to: slow }, until);
+                drill.world.cut(Direction { from: slow, to: node }, until);
+            }
+            drill.world.nodes[slow].clock_skew_ms = -400;
+            drill.wait(20);
+            drill.run_pipeline(client, first.clone());
+            drill.kill(&far_side);
+            // The first request may still go to a dead node.
+            drill.run_pipeline(client, pipeline(0, &["SET other 1"]));
+            let replies = drill.run_pipeline(client, second.clone());
+            assert!(
+                replies.iter().all(|reply| ["OK", "0", "1"].contains(&reply.as_str())),
+                "{replies:?}"
+            );
+            drill.start(&far_side);
+            drill.wait(60);
+            assert_eq!(drill.run_pipeline(client, read.clone()), ["2"; 6]);
+        });
+    }
 }
 
 #[test]

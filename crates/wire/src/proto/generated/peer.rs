@@ -234,6 +234,8 @@ pub(crate) struct ForwardPut {
     pub(crate) remaining: ::core::option::Option<super::common::Span>,
     #[prost(message, optional, tag = "5")]
     pub(crate) expires: ::core::option::Option<ProcessTimeMessage>,
+    #[prost(fixed64, tag = "6")]
+    pub(crate) clock: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct PutResultMessage {

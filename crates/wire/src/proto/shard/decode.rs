@@ -15,6 +15,7 @@ use stator_core::protocol::request::PutResponse;
 use stator_core::protocol::snapshot::{MemberQuery, MoreRows, Snapshot};
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::Epoch;
+use stator_core::time::Stamp;
 use stator_core::types::Receipt;
 
 use super::super::code::{BEHIND_CODE, Code, decode_refusal};
@@ -84,6 +85,7 @@ impl TryFrom<ShardFrame> for ShardMessage {
                 remaining: required("forward_put.remaining", message.remaining)?
                     .duration("forward_put.remaining")?,
                 expires: message.expires.map(Into::into),
+                clock: Stamp::from_bits(message.clock),
             },
             ShardKind::PutResponse(message) => Self::PutResponse {
                 request: RequestId::from_bits(message.request),

@@ -482,6 +482,7 @@ pub(super) fn shard_message() -> BoxedStrategy<ShardMessage> {
                 ring,
                 body: Box::new(body),
                 remaining,
+                clock: Stamp::default(),
             }
         ),
         (request(), put_result)
