@@ -11,7 +11,7 @@
 pub enum PeerVersion {
     /// The peer protocol, from a handshake.
     Protocol(u32),
-    /// The feature level, from a heartbeat. Version 0.1.0 sends 0.
+    /// The feature level, from a heartbeat.
     Level(u32),
 }
 
@@ -29,43 +29,9 @@ macro_rules! features {
 }
 
 features! {
-    /// Large messages are split into chunks.
-    Chunking = Protocol(2),
-    /// Pub/sub uses a dedicated connection.
-    PubSub = Protocol(3),
-    /// Reads, writes and their responses are batched in a compact encoding.
-    CompactEncoding = Protocol(4),
     /// A chunked message may be larger than a frame.
     LargeMessages = Protocol(5),
 
-    /// Users and permissions.
-    Users = Level(1),
-    /// Counters, sets and maps.
-    Types = Level(2),
-    /// Shards respond to probes.
-    Probes = Level(3),
-    /// Shards remember the marks of their peers' stores.
-    Witnesses = Level(3),
-    /// Heartbeats carry the sender's clock.
-    Clocks = Level(3),
-    /// A strong write can require that the whole key is unchanged, not only its version.
-    UnchangedCondition = Level(4),
-    /// The id of a retryable write also covers its metadata and renewal.
-    MetadataInWriteIds = Level(4),
-    /// Expired siblings are stripped of their values.
-    Stripping = Level(4),
-    /// Large collections are counted and ranked from an index.
-    MemberIndexes = Level(4),
-    /// Listings by prefix and in key order.
-    OrderedListings = Level(4),
-    /// Buckets can be dropped, and Redis databases made strong.
-    Lifecycles = Level(4),
-    /// Staged changes to the whole ring: the number of replicas, and rebalancing.
-    Resizing = Level(5),
-    /// An exchange can stream whole token ranges.
-    Streaming = Level(5),
-    /// An exchange can have several requests in flight.
-    PipelinedExchanges = Level(5),
     /// The node reads [`DataFormat::SECOND`].
     SecondFormat = Level(6),
     /// An old owner that has dropped a partition says so in exchanges.
@@ -102,6 +68,8 @@ impl DataFormat {
         [(Self::THIRD, Feature::ThirdFormat), (Self::SECOND, Feature::SecondFormat)];
 }
 
+/// The oldest peer protocol that this build speaks, which is that of 0.2.0. Its feature level is 5.
+pub const MIN_PROTOCOL: u32 = 4;
 /// The newest peer protocol of this build.
 pub const PROTOCOL: u32 = highest_numbers().0;
 /// The feature level of this build.

@@ -205,12 +205,9 @@ impl KeyScan {
                 return Ok(pages);
             }
         }
-        let (feature, listing) = self.required_feature();
-        if !db.node.view().all_support(feature) {
-            let reason = format!(
-                "some members run a version that can't list {listing}: upgrade all nodes first"
-            );
-            return Err(TypeError::Unsupported(reason).into());
+        if !db.node.view().all_support(Feature::KeyRanges) && self.has_bounds() {
+            let reason = "some members run a version that can't list between two keys or in descending order: upgrade all nodes first";
+            return Err(TypeError::Unsupported(reason.to_owned()).into());
         }
         let unmet_tallies = tallies.iter().filter(|tally| tally.verdict() != Verdict::Met);
         let (reachable, needed) = unmet_tallies
@@ -220,13 +217,8 @@ impl KeyScan {
         Err(RequestError::NotEnoughReplicas { needed, reachable }.into())
     }
 
-    /// The feature that replicas need, and its description.
-    fn required_feature(&self) -> (Feature, &'static str) {
-        if self.bounds == KeyBounds::default() {
-            (Feature::OrderedListings, "by prefix or in key order")
-        } else {
-            (Feature::KeyRanges, "between two keys or in descending order")
-        }
+    fn has_bounds(&self) -> bool {
+        self.bounds != KeyBounds::default()
     }
 
     /// Builds a request for each node and a tally for each partition.
@@ -249,7 +241,8 @@ impl KeyScan {
             )?;
             let mut tally = Tally::new(plan.thresholds);
             let nodes = plan.primaries.iter().chain(plan.fallbacks);
-            for &node in nodes.filter(|&&node| view.supports(node, self.required_feature().0)) {
+            let can_list = |node| !self.has_bounds() || view.supports(node, Feature::KeyRanges);
+            for &node in nodes.filter(|&&node| can_list(node)) {
                 tally.expect(node, Role::from_primaries(plan.primaries, node));
                 let request = requests.entry(node).or_insert_with(|| KeysRequest {
                     node,

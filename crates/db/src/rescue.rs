@@ -9,7 +9,7 @@ mod verdict;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use stator_core::feature::{DataFormat, Feature};
+use stator_core::feature::DataFormat;
 use stator_core::object::{Generation, ObjectKey, ObjectState, Value};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::request::{GetResponse, RequestError, StrongOutcome};
@@ -192,8 +192,7 @@ impl Db<'_> {
         if key.bucket().is_strong() {
             return self.rescue_strong(key, row, policy).await;
         }
-        // Even a plain row travels as a typed change.
-        if !row.state.entries().is_empty() || !view.all_support(Feature::Types) {
+        if !row.state.entries().is_empty() {
             self.enable_types().await?;
         }
         // A get reports its replicas' earliest round, and an idle replica may stay behind the one that refused the put.

@@ -4,8 +4,7 @@
 //!
 //! Invariants: a node's messages reach each peer in order, since they share one connection and a new
 //! connection replaces the old one. A slow peer loses messages without delaying others. Only peers that have
-//! dialled this node on the same lane get messages, which excludes older releases and nodes without the Redis
-//! protocol.
+//! dialled this node on the same lane get messages, which excludes nodes without the Redis protocol.
 
 mod relay;
 

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use stator_core::feature::{Feature, PeerVersion, supports};
 use stator_core::identity::NodeId;
 use stator_wire::hello::Hello;
 use tokio::sync::Notify;
@@ -23,8 +22,6 @@ pub(crate) struct PubSubPeers {
 #[derive(Debug, Default)]
 struct State {
     addresses: Arc<BTreeMap<NodeId, String>>,
-    /// Peers whose latest hello indicated pub/sub support.
-    capable: BTreeSet<NodeId>,
     connected: BTreeSet<NodeId>,
     streams: BTreeMap<NodeId, AcceptedStream>,
 }
@@ -44,14 +41,7 @@ impl PubSubPeers {
     }
 
     pub(crate) fn on_hello(&self, hello: &Hello) {
-        self.modify(|state| {
-            state.connected.insert(hello.node);
-            if supports(PeerVersion::Protocol(hello.protocols.max), Feature::PubSub) {
-                state.capable.insert(hello.node);
-            } else {
-                state.capable.remove(&hello.node);
-            }
-        });
+        self.modify(|state| _ = state.connected.insert(hello.node));
     }
 
     pub(crate) fn accept(&self, stream: AcceptedStream) {
@@ -62,8 +52,7 @@ impl PubSubPeers {
     pub(crate) async fn next(&self) -> PeersUpdate {
         self.changed.notified().await;
         let mut state = self.state.lock();
-        let mut addresses = (*state.addresses).clone();
-        addresses.retain(|node, _| state.capable.contains(node));
+        let addresses = (*state.addresses).clone();
         let connected = std::mem::take(&mut state.connected);
         PeersUpdate { addresses, connected, streams: std::mem::take(&mut state.streams) }
     }

@@ -312,13 +312,6 @@ impl Counters {
             MembershipObservation::ClockRecovered => {
                 tracing::info!("the system's clock agrees with the cluster's time again");
             }
-            MembershipObservation::UsersIgnored(node) => {
-                tracing::error!(
-                    node = %name_of(*node),
-                    "a node runs a version that knows no users: every client that reaches it may do everything; \
-                     upgrade it"
-                );
-            }
             other => tracing::debug!(?other, "observed"),
         }
     }

@@ -44,11 +44,10 @@ impl ShardCodec {
         &mut self,
         now: Instant,
         direction: Direction,
-        protocol: u32,
         mut message: ShardMessage,
     ) -> Result<ShardMessage, CodecError> {
         clear_local_fields(&mut message);
-        let mut encoder = ShardEncoder::new(protocol);
+        let mut encoder = ShardEncoder::default();
         if let Some((sent_at, previous)) = self.last_sent.get(&direction)
             && now.since(*sent_at) < BATCH_WINDOW
         {

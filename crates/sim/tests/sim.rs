@@ -143,7 +143,7 @@ fn change_feed_copies_match_buckets() {
     assert!(changes > 100 && kills > 10, "{changes} changes, {kills} kills");
 }
 
-/// One seed for each release.
+/// Each release has a seed.
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn rolling_upgrades_lose_nothing_and_suit_old_nodes() {

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-pub use stator_core::feature::PROTOCOL;
+pub use stator_core::feature::{MIN_PROTOCOL, PROTOCOL};
 use stator_core::identity::{BootNonce, BootNumber, ClusterId, NodeId};
 use stator_core::membership::effect::Introduction;
 use stator_core::ring::RingVersion;
@@ -21,7 +21,7 @@ pub struct ProtocolRange {
 
 impl ProtocolRange {
     /// The versions that this build supports.
-    pub const SUPPORTED: Self = Self { min: 1, max: PROTOCOL };
+    pub const SUPPORTED: Self = Self { min: MIN_PROTOCOL, max: PROTOCOL };
 
     /// Picks the newest version that both sides support.
     pub fn negotiate(self, theirs: Self) -> Result<u32, ProtocolMismatch> {
@@ -43,12 +43,23 @@ impl fmt::Display for ProtocolRange {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "this node speaks peer protocol {ours} and the peer speaks {theirs}: upgrade the older of the two, one release after the other"
-)]
+#[error("this node speaks peer protocol {ours} and the peer speaks {theirs}: {}", self.advice())]
 pub struct ProtocolMismatch {
     pub ours: ProtocolRange,
     pub theirs: ProtocolRange,
+}
+
+impl ProtocolMismatch {
+    /// How to upgrade a cluster that still has nodes of 0.1.0.
+    pub const FIRST_RELEASE_ADVICE: &str = "upgrade the nodes of 0.1.0 to 0.3.0 first, one at a time, or stop them all and start them with the newer release";
+
+    fn advice(&self) -> &'static str {
+        if self.ours.max.min(self.theirs.max) < MIN_PROTOCOL {
+            Self::FIRST_RELEASE_ADVICE
+        } else {
+            "upgrade the older of the two, one release after the other"
+        }
+    }
 }
 
 /// The purpose of a connection, chosen by the dialler. It determines the kind of message in its frames.
@@ -57,8 +68,7 @@ pub enum Lane {
     /// Requests and responses for the accepter's shard with this index.
     Shard(u8),
     Membership,
-    /// Pub/sub traffic, kept separate so that it never delays a request. Older versions close bulk
-    /// connections without reading from them.
+    /// Pub/sub traffic, kept separate so that it never delays a request.
     Bulk,
 }
 

@@ -48,7 +48,6 @@ mod staged;
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 use stator_core::access::Access;
-use stator_core::feature::{Feature, PeerVersion, supports};
 use stator_core::membership::MembershipMessage;
 use stator_core::membership::facts::Facts;
 use stator_core::membership::register::Votes;
@@ -91,11 +90,9 @@ pub fn encode_shard(message: &ShardMessage, out: &mut BytesMut) {
     append(&ShardFrame::from(message), out);
 }
 
-/// Like [`encode_shard`], but uses the cheapest encoding that `protocol` supports.
-pub fn encode_shard_for(protocol: u32, message: &ShardMessage, out: &mut BytesMut) {
-    if !supports(PeerVersion::Protocol(protocol), Feature::CompactEncoding)
-        || compact::state_bytes(message).is_none()
-    {
+/// Like [`encode_shard`], but in the compact encoding if the message has one.
+pub fn encode_shard_compact(message: &ShardMessage, out: &mut BytesMut) {
+    if compact::state_bytes(message).is_none() {
         return encode_shard(message, out);
     }
     out.extend_from_slice(&[compact::BATCH]);

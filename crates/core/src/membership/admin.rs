@@ -88,8 +88,7 @@ pub enum AdminRequest {
     /// Asks the members whether the cluster still has no users. A node that has left gets no pushes, so it asks
     /// before it serves an anonymous client.
     ConfirmNoUsers,
-    /// Enables typed objects if all members support them. From then on, nodes without that support can't
-    /// join.
+    /// Records that the cluster has typed objects, which some older releases would misread if they joined.
     EnableTypes,
     /// Sets limits that are shared by all users of a bucket.
     LimitBucket {
@@ -250,36 +249,11 @@ pub enum AdminError {
     /// The client is not permitted to do this. Membership itself never returns this error.
     #[error(transparent)]
     Denied(Box<Denied>),
-    /// These members run a version without access control.
-    #[error(
-        "{} a version that knows no users and would let everybody do everything, so nothing was changed: upgrade all nodes first",
-        nodes_run(names)
-    )]
-    UsersUnsupported { names: Vec<String> },
     /// These members have not reported their version, which may be too old.
     #[error("{} could not be asked which version they run, so nothing was changed: start them, or remove them from the cluster", names.join(", "))]
     VersionUnknown { names: Vec<String> },
-    /// These nodes would be unable to read typed objects.
-    #[error(
-        "{} a version without counters, sets and maps: upgrade all nodes first",
-        nodes_run(names)
-    )]
-    TypesUnsupported { names: Vec<String> },
     #[error("there is no bucket {0}: `stator bucket list` shows those that exist")]
     UnknownBucket(BucketName),
-    /// These nodes run an older version that would keep serving the old objects.
-    #[error(
-        "{} a version that can neither drop buckets nor make databases strong: upgrade all nodes first",
-        nodes_run(names)
-    )]
-    LifecyclesUnsupported { names: Vec<String> },
-    /// These nodes run an older version that can't decode the staged change and would keep each bucket's old
-    /// `n`.
-    #[error(
-        "{} a version that can neither change replicas nor rebalance: upgrade all nodes first",
-        nodes_run(names)
-    )]
-    ResizingUnsupported { names: Vec<String> },
     #[error(
         "{} a version that would misread this cluster's data: upgrade all nodes first",
         nodes_run(names)

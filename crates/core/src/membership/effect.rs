@@ -165,8 +165,6 @@ pub enum MembershipObservation {
     },
     Member,
     Removed,
-    /// Users exist, but the given peer runs a version without access control.
-    UsersIgnored(NodeId),
     /// The system clock is this far ahead of cluster time, which the node uses instead.
     ClockSkewed {
         offset_millis: i64,

@@ -59,7 +59,7 @@ pub enum RequestKind {
 }
 
 /// How long a peer is avoided after a missed deadline, unless a message from it arrives first. After that,
-/// probes determine its health. Older releases don't support probes, so they are simply retried.
+/// probes determine its health.
 const SUSPICION_PERIOD: Duration = Duration::from_secs(2);
 
 /// At most one read in this many is hedged, so that hedges can't feed an overload.

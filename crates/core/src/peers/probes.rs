@@ -241,12 +241,6 @@ impl Probes {
         })
     }
 
-    /// Stops tracking a peer whose release doesn't support probes.
-    pub fn exempt(&mut self, peer: NodeId) {
-        self.changes.record();
-        self.peers.remove(peer);
-    }
-
     pub fn is_probed(&self, peer: NodeId) -> bool {
         self.peers.contains(peer)
     }
@@ -270,7 +264,7 @@ impl Probes {
     }
 
     /// Converts a deadline to a peer's clock, erring on the early side. If that clock is unknown, the result
-    /// is already expired. Returns `None` for a peer that is not probed.
+    /// is already expired. Returns `None` for a peer that was never connected.
     pub fn deadline_at(&self, peer: NodeId, deadline: Deadline) -> Option<ProcessTime> {
         let clock = self.peers.get(peer)?.clock;
         Some(clock.map(|clock| clock.lower_bound(deadline.at())).unwrap_or_default())

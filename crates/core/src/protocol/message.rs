@@ -328,7 +328,7 @@ pub enum ShardMessage {
         body: Box<PutRequest>,
         /// Time remaining until the deadline when the message was sent.
         remaining: Duration,
-        /// The deadline on the receiver's clock, after which the put is not minted (rule 2). Older releases send none.
+        /// The deadline on the receiver's clock, after which the put is not minted (rule 2).
         expires: Option<ProcessTime>,
         /// The newest stamp of the sender's shard, which the put's must exceed (rule 7). Older releases send zero.
         clock: Stamp,

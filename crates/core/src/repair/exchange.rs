@@ -38,7 +38,6 @@ pub use schedule::{
 };
 
 use crate::encoded::EncodedState;
-use crate::feature::Feature;
 use crate::identity::NodeId;
 use crate::merkle::{LeafIndex, TreeSum};
 use crate::object::ObjectKey;
@@ -311,7 +310,7 @@ impl Exchange {
                 let Some(mut differing) = compare::differing_leaves(tree, branches, &theirs) else {
                     return Progress::Aborted;
                 };
-                if self.may_stream(cx) {
+                if self.mode == ExchangeMode::Sync {
                     self.streams = Streams::for_empty_leaves(
                         ring.partitions,
                         self.partition,
@@ -362,10 +361,6 @@ impl Exchange {
         })
     }
 
-    fn may_stream(&self, cx: &StepContext<'_>) -> bool {
-        self.mode == ExchangeMode::Sync && cx.view.supports(self.peer, Feature::Streaming)
-    }
-
     fn on_page(
         &mut self,
         ranges: Vec<TokenRange>,
@@ -406,7 +401,7 @@ impl Exchange {
             None => Progress::Aborted,
             // The missing writes have arrived by another route since the roots were compared.
             Some(branches) if branches.is_empty() => Progress::Done,
-            Some(_) if is_empty && self.may_stream(cx) => {
+            Some(_) if is_empty && self.mode == ExchangeMode::Sync => {
                 self.streams = Streams::for_partition(ring.partitions, self.partition);
                 self.advance(cx)
             }
@@ -467,10 +462,7 @@ impl Exchange {
         if self.transfer.push(self.mode, cx) > 0 {
             self.deadline = cx.step_deadline();
         }
-        // Older releases can defer only one response per exchange.
-        let is_pipelined = cx.view.supports(self.peer, Feature::PipelinedExchanges);
-        let window = if is_pipelined { MAX_IN_FLIGHT } else { 1 };
-        while self.in_flight.len() < window && self.transfer.is_keeping_up(cx) {
+        while self.in_flight.len() < MAX_IN_FLIGHT && self.transfer.is_keeping_up(cx) {
             let Some(body) = self.next_request(cx) else { break };
             self.send_request(body, cx);
         }

@@ -115,7 +115,6 @@ pub(crate) struct Expiry {
 /// One step of the expiry passes.
 pub(super) struct ExpiryStep<'a> {
     pass: PassStep<'a>,
-    may_strip: bool,
     disk: DiskLevel,
     strong_keys: Vec<ObjectKey>,
     /// The head of the last member visited, and its floor on disk.
@@ -123,8 +122,8 @@ pub(super) struct ExpiryStep<'a> {
 }
 
 impl<'a> ExpiryStep<'a> {
-    pub(super) const fn new(pass: PassStep<'a>, may_strip: bool, disk: DiskLevel) -> Self {
-        Self { pass, may_strip, disk, strong_keys: Vec::new(), last_floor: None }
+    pub(super) const fn new(pass: PassStep<'a>, disk: DiskLevel) -> Self {
+        Self { pass, disk, strong_keys: Vec::new(), last_floor: None }
     }
 }
 
@@ -190,7 +189,7 @@ impl Expiry {
         }
         let is_plain = !encoded.is_strong();
         // Legacy objects are never stripped, because their version depends on their values (safety rule 21).
-        if is_plain && step.may_strip && !key.bucket().is_strong() {
+        if is_plain && !key.bucket().is_strong() {
             return Some(state.stripped());
         }
         self.mark(key, extent_of(key, &state), now.after(RETRY_AFTER));

@@ -119,21 +119,17 @@ impl Replica {
         }
     }
 
-    /// Runs one step of the expiry passes. Unless `may_strip` is set, plain values are left for collection.
+    /// Runs one step of the expiry passes.
     pub fn expire(
         &mut self,
         safe_time: impl Fn(&ObjectKey) -> WallTime,
-        may_strip: bool,
         disk: DiskLevel,
         partitions: &[Partition],
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> ExpiryOutcome {
-        let mut step = ExpiryStep::new(
-            PassStep::new(partitions, &self.limits, self.now.wall),
-            may_strip,
-            disk,
-        );
+        let mut step =
+            ExpiryStep::new(PassStep::new(partitions, &self.limits, self.now.wall), disk);
         while let Some((key, encoded)) =
             self.expiry.next_row(&mut step, &Rows::new(&self.buffer, &self.quarantine, store))
         {

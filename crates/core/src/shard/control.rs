@@ -126,14 +126,10 @@ impl Shard {
             let limited = view.access.size_limited_buckets().cloned().collect();
             self.shared.replica.trees.set_limited_buckets(limited);
         }
-        let releases_changed = self.shared.view.feature_levels != view.feature_levels;
         let old_view = std::mem::replace(&mut self.shared.view, view);
         self.shared.routes.clear();
         if !Arc::ptr_eq(&old_view.lifecycles, &self.shared.view.lifecycles) {
             self.on_lifecycles_changed(&old_view.lifecycles, env);
-        }
-        if releases_changed {
-            self.prober.on_releases_changed(&mut self.witness, &mut self.shared.context(env));
         }
         if after.is_some() && before != after {
             self.update_replica();

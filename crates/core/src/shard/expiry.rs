@@ -2,7 +2,6 @@
 //! Expired collections wait for a collection round.
 
 use super::{ShardConfig, partition_of};
-use crate::feature::Feature;
 use crate::object::ObjectKey;
 use crate::protocol::effect::Scan;
 use crate::replica::ExpiryOutcome;
@@ -51,11 +50,9 @@ impl Expirer {
         {
             return false;
         }
-        // Older releases never strip, so their replicas would diverge permanently.
-        let may_strip = cx.view.all_support(Feature::Stripping);
         let safe_time = |key: &ObjectKey| cx.view.safe_time(partition_of(cx.view, key), cx.now);
         let ExpiryOutcome { strong_keys, bytes } =
-            cx.replica.expire(safe_time, may_strip, cx.disk, &partitions, cx.store, cx.out);
+            cx.replica.expire(safe_time, cx.disk, &partitions, cx.store, cx.out);
         cx.budget.spend(cx.now.instant, bytes);
         for key in strong_keys {
             if is_first_healthy_primary(&key, cx) {

@@ -3,7 +3,6 @@
 
 use super::shared::Shared;
 use super::witness::Witness;
-use crate::feature::Feature;
 use crate::identity::{BootNumber, NodeId};
 use crate::peers::probes::PROBE_INTERVAL;
 use crate::protocol::effect::{Effect, Effects, Timer};
@@ -25,22 +24,10 @@ impl Prober {
         Self { boot, timer: None }
     }
 
-    /// Resets a peer's probe state and probes it, unless its release doesn't support probes.
+    /// Resets a peer's probe state and probes it.
     pub(super) fn start(&mut self, peer: NodeId, witness: &mut Witness, cx: &mut StepContext<'_>) {
-        if !cx.view.supports(peer, Feature::Probes) {
-            return cx.peers.probes.exempt(peer);
-        }
         cx.peers.probes.on_connected(peer);
         self.probe(peer, witness, cx);
-    }
-
-    /// Updates probing for peers that were upgraded, or turned out to run an older release.
-    pub(super) fn on_releases_changed(&mut self, witness: &mut Witness, cx: &mut StepContext<'_>) {
-        for peer in cx.peers.all_connected().collect::<Vec<_>>() {
-            if cx.view.supports(peer, Feature::Probes) != cx.peers.probes.is_probed(peer) {
-                self.start(peer, witness, cx);
-            }
-        }
     }
 
     /// Probes each of the peer's shards that hasn't reported its witnessed mark yet. If all have, probes the

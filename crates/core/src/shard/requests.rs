@@ -238,18 +238,6 @@ impl Shard {
     /// Handles a put forwarded by another node. Duplicates are not minted again.
     pub(super) fn on_forwarded(&mut self, forwarded: ForwardedPut, env: &mut Env<'_>) {
         let ForwardedPut { from, request, ring, put, deadline, expires } = forwarded;
-        if put.key.bucket().is_strong() {
-            // The sender runs a release that predates strong keys.
-            let (origin, key) = (Origin::ForwardedPut { node: from, request }, put.key.clone());
-            return match ParsedRequest::put(put, env.now.wall, &self.config.sealer) {
-                Ok(parsed) => {
-                    self.on_forwarded_strong(from, request, origin, parsed.request, expires, env);
-                }
-                Err(error) => {
-                    self.step_strong(env, |_, host| strong::refuse(origin, key, error, host));
-                }
-            };
-        }
         let origin = PutOrigin::Forwarded { node: from, request, expires };
         match self.admit_forwarded(from, request, env) {
             Admission::Duplicate => {}

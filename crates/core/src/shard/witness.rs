@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use super::other_members;
 use crate::collections::NodeMap;
-use crate::feature::Feature;
 use crate::identity::{BootNumber, NodeId};
 use crate::peers::probes::PROBE_INTERVAL;
 use crate::protocol::collect::CollectRound;
@@ -236,11 +235,8 @@ impl Witness {
             self.gate = Gate::Checking { deadline: cx.now.instant.after(GATE_TIMEOUT) };
             return GateCheck::Restarted;
         }
-        let is_awaited = |peer: NodeId| {
-            !self.has_reported(peer)
-                && cx.view.supports(peer, Feature::Witnesses)
-                && cx.peers.may_still_respond(cx.view, peer)
-        };
+        let is_awaited =
+            |peer: NodeId| !self.has_reported(peer) && cx.peers.may_still_respond(cx.view, peer);
         let awaits_peer = self.has_run_before() && other_members(cx.view).any(is_awaited);
         if (awaits_peer || !cx.view.clock.is_checked) && cx.now.instant < deadline {
             return GateCheck::Unchanged;
@@ -328,11 +324,10 @@ pub(super) enum RefusalCause {
 /// effect.
 pub(super) fn refusal(message: &ShardMessage, cause: RefusalCause) -> Option<ShardMessage> {
     let round = CollectRound::default();
-    // `Expired` makes the sender treat this node as slow, and so place its hints in any zone. Older releases,
-    // which send no deadline, would pass it on to their client.
-    let error = |has_deadline| match cause {
-        RefusalCause::Starting if has_deadline => RequestError::Expired,
-        _ => RequestError::Overloaded,
+    // `Expired` makes the sender treat this node as slow, and so place its hints in any zone.
+    let error = match cause {
+        RefusalCause::Starting => RequestError::Expired,
+        RefusalCause::Overloaded => RequestError::Overloaded,
     };
     Some(match *message {
         ShardMessage::Replicate { request, .. } => {
@@ -358,13 +353,12 @@ pub(super) fn refusal(message: &ShardMessage, cause: RefusalCause) -> Option<Sha
             let (completeness, response) = (Completeness::Complete, ExchangeResponse::NotReady);
             ShardMessage::ExchangeResponse { request, round, completeness, response }
         }
-        ShardMessage::ForwardPut { request, expires, .. } => {
-            ShardMessage::PutResponse { request, result: Err(error(expires.is_some())) }
+        ShardMessage::ForwardPut { request, .. } => {
+            ShardMessage::PutResponse { request, result: Err(error) }
         }
-        ShardMessage::ForwardStrong { request, expires, .. } => ShardMessage::StrongResponse {
-            request,
-            result: Box::new(Err(error(expires.is_some()))),
-        },
+        ShardMessage::ForwardStrong { request, .. } => {
+            ShardMessage::StrongResponse { request, result: Box::new(Err(error)) }
+        }
         _ => return None,
     })
 }

@@ -27,7 +27,6 @@ use stator_core::ring::view::View;
 use stator_core::ring::{Member, RegionId, Ring, Weight};
 use stator_core::time::{Deadline, Instant, Now, Stamp, WallTime};
 use stator_core::token::PartitionCount;
-use stator_wire::hello::PROTOCOL;
 use stator_wire::proto;
 
 use self::driver::{Driver, next_timer};
@@ -235,7 +234,7 @@ impl<W: Observer> Cluster<W> {
         match effect {
             Effect::Send { to, message } => {
                 self.observer
-                    .codec(|| proto::encode_shard_for(PROTOCOL, &message, &mut self.encode_buffer));
+                    .codec(|| proto::encode_shard_compact(&message, &mut self.encode_buffer));
                 self.observer.on_send(&message, self.encode_buffer.len());
                 self.in_flight.push_back((id, to, Bytes::copy_from_slice(&self.encode_buffer)));
                 self.encode_buffer.clear();

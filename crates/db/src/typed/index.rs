@@ -40,7 +40,7 @@ impl TypedObject<'_> {
         selection: Option<(&ScoreRange, Positions)>,
     ) -> Result<Option<Selection>, Error> {
         let view = self.db.node.view();
-        if !view.all_support(Feature::MemberIndexes) || self.reply.members.is_some() {
+        if self.reply.members.is_some() {
             return Ok(None);
         }
         let has_positions = view.all_support(Feature::RankPositions);

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use stator_core::feature::{Feature, PeerVersion, supports};
 use stator_core::identity::NodeId;
 use stator_core::membership::effect::Introduction;
 use stator_wire::handshake::HandshakeError;
@@ -150,11 +149,6 @@ impl Dialer {
     async fn dial(&self) -> Result<ActiveConnection, ConnectError> {
         let address = self.address.lock().clone();
         let dialled = dial(&address, self.lane, &self.me).await?;
-        if self.lane == Lane::Bulk
-            && !supports(PeerVersion::Protocol(dialled.protocol), Feature::PubSub)
-        {
-            return Err(ConnectError::Rejected("it now runs a release without pub/sub".to_owned()));
-        }
         if dialled.hello.node == self.peer {
             return Ok(ActiveConnection::new(dialled, &self.outbound));
         }

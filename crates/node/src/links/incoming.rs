@@ -5,7 +5,6 @@
 use std::io;
 
 use bytes::{Bytes, BytesMut};
-use stator_core::feature::{Feature, PeerVersion, supports};
 use stator_wire::frame::{FrameError, FrameReader, max_message_len};
 use stator_wire::transport::{Opener, TransportError};
 use tokio::io::AsyncReadExt;
@@ -54,11 +53,10 @@ pub(crate) struct Decoder {
 impl Decoder {
     /// Creates a decoder after the handshake. `raw` holds any bytes received after the handshake message.
     pub(super) fn new(opener: Opener, raw: BytesMut, protocol: u32) -> Self {
-        let chunking = supports(PeerVersion::Protocol(protocol), Feature::Chunking);
         Self {
             opener,
             raw,
-            frames: FrameReader::with_max_len(max_message_len(protocol)).with_chunking(chunking),
+            frames: FrameReader::with_max_len(max_message_len(protocol)).with_chunking(true),
         }
     }
 

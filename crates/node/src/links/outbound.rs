@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
-use stator_core::feature::{Feature, PeerVersion, supports};
 use stator_wire::frame::queue::{FrameQueue, MAX_UNCHUNKED_LEN, clear};
 use stator_wire::frame::{FrameError, max_message_len};
 use stator_wire::hello::Lane;
@@ -142,10 +141,8 @@ impl Outbound {
         let mut sealed = BytesMut::new();
         let proof = sealer.seal(&[], &mut sealed);
         let broken = proof.err().map(io::Error::other);
-        let chunking = supports(PeerVersion::Protocol(protocol), Feature::Chunking);
-        let queue =
-            FrameQueue::new(chunking && !self.keeps_order).with_max_len(max_message_len(protocol));
-        let encoder = ShardEncoder::new(protocol);
+        let queue = FrameQueue::new(!self.keeps_order).with_max_len(max_message_len(protocol));
+        let encoder = ShardEncoder::default();
         let mut connection = Connection { stream, encoder, sealer, queue, sealed, broken };
         connection.write();
         *self.connection.lock() = Some(connection);

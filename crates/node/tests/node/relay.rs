@@ -12,7 +12,6 @@ use std::sync::{Arc, OnceLock};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
-use stator_core::feature::{Feature, PeerVersion, supports};
 use stator_wire::frame::{FrameReader, append_frame};
 use stator_wire::handshake::{HandshakeError, Initiator, Responder, take_message};
 use stator_wire::hello::{Hello, Lane, ProtocolRange, Refusal};
@@ -240,8 +239,7 @@ impl Forwarder {
             Lane::Shard(_) => (SHARD, &self.stats.shard_messages),
             Lane::Bulk => panic!("nobody dials this lane yet"),
         };
-        let chunking = supports(PeerVersion::Protocol(self.protocols.max), Feature::Chunking);
-        let mut frames = FrameReader::new().with_chunking(chunking);
+        let mut frames = FrameReader::new().with_chunking(true);
         loop {
             let mut byte = [0];
             tokio::select! {
@@ -255,8 +253,8 @@ impl Forwarder {
             }
             let mut plaintext = BytesMut::new();
             while let Some(frame) = frames.next_frame().expect("nodes send frames") {
-                // Older versions understand only protobuf, and newer ones use it whenever they add fields.
-                let may_be_compact = lane != Lane::Membership && self.protocols.max >= 4;
+                // Newer versions use protobuf whenever they add fields.
+                let may_be_compact = lane != Lane::Membership;
                 for frame in if may_be_compact { to_protobuf(frame) } else { vec![frame] } {
                     let extended_frame = add_unknown_fields(frame, &shape);
                     append_frame(&mut plaintext, encode_unknown_kind).expect("it is short");

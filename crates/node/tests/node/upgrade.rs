@@ -12,7 +12,7 @@ use stator_core::ring::RingVersion;
 use stator_node::{Node, NodeConfig, NodeHandle};
 use stator_wire::cipher::Cipher;
 use stator_wire::handshake::{HandshakeError, Initiator, Responder};
-use stator_wire::hello::{Hello, Lane, PROTOCOL, ProtocolRange, RefusalCode};
+use stator_wire::hello::{Hello, Lane, MIN_PROTOCOL, PROTOCOL, ProtocolRange, RefusalCode};
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
@@ -85,12 +85,11 @@ impl Pair {
 #[tokio::test]
 async fn node_ignores_unknown_fields_and_message_kinds() {
     log::capture();
-    // Covers a newer peer that still supports this version, and version 1, which can't split frames into
-    // chunks.
+    // Covers a newer peer that still supports this version, and the oldest one.
     let ranges = [
         (ProtocolRange { min: PROTOCOL, max: PROTOCOL + 1 }, PROTOCOL),
         (ProtocolRange { min: PROTOCOL - 1, max: PROTOCOL }, PROTOCOL),
-        (ProtocolRange { min: 1, max: 1 }, 1),
+        (ProtocolRange { min: 1, max: MIN_PROTOCOL }, MIN_PROTOCOL),
     ];
     for (protocols, expected) in ranges {
         let pair = Pair::start(protocols).await;
@@ -171,6 +170,20 @@ async fn incompatible_peer_is_refused_with_both_versions() {
     })
     .await;
     put(&node.handle(), "cart", b"milk").await.expect("the node keeps serving");
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn first_release_is_told_which_release_to_go_through() {
+    let dir = temp_dir();
+    let node = start_ready(config("n1", dir.path())).await;
+    let mut stream = TcpStream::connect(node.peer_address()).await.expect("connected");
+    let hello = hello(ProtocolRange { min: 1, max: 2 });
+    let (initiator, message) = Initiator::new(&keyring(b"secret"), hello).expect("random numbers");
+    stream.write_all(&message).await.expect("written");
+    let response = read_message(&mut stream, &mut BytesMut::new()).await.expect("an answer");
+    let error = initiator.finish(&response).expect_err("refused");
+    assert!(error.to_string().contains("0.1.0 to 0.3.0 first"), "{error}");
     node.stop().await;
 }
 

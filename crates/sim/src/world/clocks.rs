@@ -69,7 +69,6 @@ impl World {
 
     fn can_outvote_clock(&self) -> bool {
         self.rings_in_use().all(|ring| ring.members.len() > 1)
-            && self.nodes.iter().all(|node| node.release.compares_clocks())
     }
 
     /// Forgets a shard's last stamp if it is ahead of the clock. The shard does the same at every mint, even

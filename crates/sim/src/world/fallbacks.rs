@@ -8,7 +8,6 @@ use super::World;
 use super::refusals::FAULT_GRACE;
 use crate::event::Process;
 use crate::faults::FaultKind;
-use crate::network::Direction;
 
 impl World {
     pub(super) fn check_fallbacks(
@@ -54,11 +53,9 @@ impl World {
     }
 
     /// Whether a peer has been responsive to this node, and able to store its writes, for at least
-    /// `FAULT_GRACE`. Both must support probes, since a node has no other way to learn that a slow peer is
-    /// responsive.
+    /// `FAULT_GRACE`.
     fn is_peer_healthy(&self, node: usize, peer: usize) -> bool {
         self.has_stable_link(node, peer, FAULT_GRACE)
-            && self.common_release(Direction { from: node, to: peer }).has_probes()
             && !self.faults.is_enabled(FaultKind::DiskFull)
             && !self.faults.is_enabled(FaultKind::SlowDisk)
     }

@@ -147,9 +147,7 @@ impl World {
     pub(super) fn check_deadline(&mut self, node: usize, call: Option<CallId>) {
         let is_late =
             |call: &CallId| self.deadlines.get(call).is_some_and(|&deadline| deadline <= self.now);
-        if let Some(call) = call.filter(is_late)
-            && !self.releases.calls_without_deadline.contains(&call)
-        {
+        if let Some(call) = call.filter(is_late) {
             self.report_violation(node, &format!("minted #{} after its deadline", call.0));
         }
     }

@@ -309,7 +309,7 @@ impl World {
             self.frames += 1;
         }
         let direction = Direction { from: process.node, to: peer };
-        let Some(message) = self.transmit(direction, shard, call, message) else { return };
+        let Some(message) = self.transmit(direction, shard, message) else { return };
         let mut delay = self.nodes[process.node].send_delay;
         if matches!(message, ShardMessage::Replicate { purpose: Purpose::Hint { .. }, .. }) {
             delay += self.network.hint_delay(&mut self.faults);

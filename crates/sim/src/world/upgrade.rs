@@ -1,7 +1,7 @@
 //! The `upgrade` life: members start on an older [`Release`], and are upgraded while faults are injected and
 //! the ring changes. Nodes that join run the current release.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use stator_core::feature::DataFormat;
@@ -12,24 +12,23 @@ use stator_core::time::Instant;
 
 use super::{Life, World};
 use crate::event::{Event, Process};
-use crate::payload::CallId;
 use crate::release::Release;
 use crate::rng::{Chance, Rng};
 
 /// The pairs of old release and workload that consecutive seeds cycle through.
 const SCENARIOS: [(Release, Life); 12] = [
-    (Release::First, Life::Users),
-    (Release::Second, Life::Strong),
-    (Release::Third, Life::Strong),
-    (Release::Second, Life::Feed),
-    (Release::Second, Life::Types),
-    (Release::Second, Life::Commands),
-    (Release::Second, Life::Lifecycle),
-    (Release::Third, Life::Types),
-    (Release::Third, Life::Lifecycle),
-    (Release::First, Life::Elastic),
-    (Release::Fourth, Life::Types),
-    (Release::Fourth, Life::Commands),
+    (Release::V0_2, Life::Users),
+    (Release::V0_3, Life::Strong),
+    (Release::V0_2, Life::Strong),
+    (Release::V0_2, Life::Feed),
+    (Release::V0_3, Life::Feed),
+    (Release::V0_2, Life::Commands),
+    (Release::V0_3, Life::Lifecycle),
+    (Release::V0_2, Life::Types),
+    (Release::V0_2, Life::Lifecycle),
+    (Release::V0_2, Life::Elastic),
+    (Release::V0_3, Life::Types),
+    (Release::V0_3, Life::Commands),
 ];
 
 /// The maximum time between a shard planning a request and sending it.
@@ -46,8 +45,6 @@ pub(super) struct MixedReleases {
     has_old_release: bool,
     /// For each shard, the peers that it knows to be old, and since when.
     known_since: BTreeMap<(Process, u8), BTreeMap<NodeId, Instant>>,
-    /// Calls that were forwarded without a deadline, because of an old node.
-    pub(super) calls_without_deadline: BTreeSet<CallId>,
 }
 
 impl MixedReleases {

@@ -10,7 +10,6 @@ use super::World;
 use crate::codec::round_trip_membership;
 use crate::event::DisplayTime;
 use crate::network::Direction;
-use crate::payload::CallId;
 use crate::release::Release;
 
 /// The maximum number of reports per run. Without a limit, a broken encoder would produce one for almost
@@ -23,7 +22,6 @@ impl World {
         &mut self,
         direction: Direction,
         shard: u8,
-        call: Option<CallId>,
         mut message: ShardMessage,
     ) -> Option<ShardMessage> {
         let release = self.common_release(direction);
@@ -33,11 +31,8 @@ impl World {
                 return None;
             }
             release.strip(&mut message);
-            if matches!(message, ShardMessage::ForwardPut { expires: None, .. }) {
-                self.releases.calls_without_deadline.extend(call);
-            }
         }
-        let decoded = self.codec.round_trip(self.now, direction, release.protocol(), message);
+        let decoded = self.codec.round_trip(self.now, direction, message);
         decoded.map_err(|error| self.report_message(direction, error)).ok()
     }
 
@@ -80,8 +75,8 @@ impl World {
                 })
     }
 
-    /// The older of the two nodes' releases, which limits their protocol and fields.
-    pub(super) fn common_release(&self, direction: Direction) -> Release {
+    /// The older of the two nodes' releases, which limits their fields.
+    fn common_release(&self, direction: Direction) -> Release {
         self.nodes[direction.from].release.min(self.nodes[direction.to].release)
     }
 
@@ -94,7 +89,7 @@ impl World {
             || self.releases.is_known(self.now, sender.process(), shard, peer);
         if release < sender.release && must_be_compatible {
             self.stats.frames_to_old_nodes += 1;
-            if !release.understands(message) {
+            if !release.decodes(message) {
                 self.report_message(
                     direction,
                     format!("{message:?}, unknown to release {release:?}"),

@@ -37,7 +37,7 @@ pub struct FrameQueue {
 }
 
 impl FrameQueue {
-    /// Creates an empty queue. `chunking` says whether the peer accepts large messages in chunks.
+    /// Creates an empty queue. With `chunking`, small messages may overtake a large one.
     pub fn new(chunking: bool) -> Self {
         Self {
             chunking,

@@ -46,7 +46,7 @@ fn any_encoding() -> impl Strategy<Value = Bytes> {
     proptest::prop_oneof![
         values::shard_message().prop_map(|message| to_bytes(&message, encode_shard)),
         values::shard_message().prop_map(|message| to_bytes(&message, |message, out| {
-            encode_shard_for(4, message, out);
+            encode_shard_compact(message, out);
         })),
         clusters::membership_message().prop_map(|message| to_bytes(&message, encode_membership)),
         clusters::votes().prop_map(|votes| to_bytes(&votes, encode_votes)),
@@ -101,7 +101,7 @@ fn decode_as<T: Debug + PartialEq, E: Debug + PartialEq>(
 
 /// Sends messages through a frame queue and returns them as received, grouped by frame.
 fn round_trip_frames(messages: &[ShardMessage]) -> Vec<Vec<ShardMessage>> {
-    let (mut queue, mut encoder) = (FrameQueue::new(true), ShardEncoder::new(4));
+    let (mut queue, mut encoder) = (FrameQueue::new(true), ShardEncoder::default());
     for message in messages {
         encoder.push(message, &mut queue).expect("it fits");
     }
@@ -128,7 +128,7 @@ fn consecutive_responses_share_frame_and_mark() {
         response: Box::new(Ok(PaxosResponse::Accepted)),
         mark: Mark { boot: BootNumber(2), syncs: 300 },
     };
-    let (mut queue, mut encoder) = (FrameQueue::new(true), ShardEncoder::new(4));
+    let (mut queue, mut encoder) = (FrameQueue::new(true), ShardEncoder::default());
     for number in [5, 6] {
         encoder.push(&accepted(number), &mut queue).expect("it fits");
     }
@@ -155,7 +155,7 @@ fn decode_last(frame: Bytes) -> Result<ShardMessage, WireError> {
 
 fn decode_as_all_kinds(bytes: &Bytes) {
     decode_as(bytes, decode_shard, encode_shard);
-    decode_as(bytes, decode_last, |message, out| encode_shard_for(4, message, out));
+    decode_as(bytes, decode_last, encode_shard_compact);
     decode_as(bytes, decode_membership, encode_membership);
     decode_as(bytes, decode_votes, encode_votes);
     decode_as(bytes, decode_facts, encode_facts);
@@ -190,9 +190,7 @@ proptest! {
 
     #[test]
     fn shard_messages_round_trip(message in values::shard_message()) {
-        let for_protocol = |protocol| to_bytes(&message, |message, out| encode_shard_for(protocol, message, out));
-        prop_assert_eq!(for_protocol(3), to_bytes(&message, encode_shard), "older peers get protobuf");
-        prop_assert_eq!(decode_last(for_protocol(4)), Ok(message.clone()));
+        prop_assert_eq!(decode_last(to_bytes(&message, encode_shard_compact)), Ok(message.clone()));
         prop_assert_eq!(decode_shard(to_bytes(&message, encode_shard)), Ok(message));
     }
 

@@ -7,7 +7,6 @@
 use super::Membership;
 use super::admin::AdminUpdate;
 use crate::access::{Access, ChangeError};
-use crate::feature::Feature;
 use crate::membership::admin::{AdminError, AdminRequest, AdminResponse};
 use crate::membership::facts::Facts;
 
@@ -17,7 +16,8 @@ impl Membership {
         self.member_ring()?;
         let (current, at) = (&self.facts.facts().access, self.mint());
         if !current.is_enforced() {
-            self.require_feature(Feature::Users, |names| AdminError::UsersUnsupported { names })?;
+            // A silent member may still run the first build, which would let everybody in.
+            self.require_known_versions()?;
         }
         let mut response = AdminResponse::AccessChanged;
         let access = match request {

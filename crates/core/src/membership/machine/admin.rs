@@ -10,7 +10,6 @@ use crate::bucket::{
     BucketFact, BucketProperties, Choice, Choices, FixedProperties, LastChanges, MutableProperties,
     PropertyGroup,
 };
-use crate::feature::Feature;
 use crate::identity::NodeId;
 use crate::membership::admin::{AdminError, AdminId, AdminRequest, AdminResponse};
 use crate::membership::facts::{Facts, StagedFact};
@@ -119,9 +118,7 @@ impl Membership {
                 return Ok(Some(AdminResponse::TypesEnabled));
             }
             AdminRequest::EnableTypes => {
-                self.require_feature(Feature::Types, |names| AdminError::TypesUnsupported {
-                    names,
-                })?;
+                self.member_ring()?;
                 let facts = Facts { uses_types: true, ..Facts::default() };
                 self.push_best_effort(id, facts, AdminResponse::TypesEnabled, deadline);
                 return Ok(None);
@@ -158,10 +155,6 @@ impl Membership {
         }
         if matches!(change, StagedChange::RenameRegion(..)) {
             self.require_regions()?;
-        } else if change.slot().is_for_whole_ring() {
-            self.require_feature(Feature::Resizing, |names| AdminError::ResizingUnsupported {
-                names,
-            })?;
         }
         let key = (node, change.slot());
         let fact = StagedFact { at: self.mint(), change: Some(change) };

@@ -88,7 +88,6 @@ impl Membership {
         if !down.is_empty() {
             return Err(AdminError::Unconfirmed { database, names: down });
         }
-        self.require_lifecycle_support()?;
         let names = self.names_of(self.with_first_format(ring.members.keys().copied()));
         if !names.is_empty() {
             return Err(AdminError::OldFormat { names });

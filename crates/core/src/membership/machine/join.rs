@@ -334,7 +334,7 @@ impl Membership {
     }
 
     /// Whether a member seems to be up. As a non-member, this node only gets heartbeats in response to its
-    /// own. Older versions don't respond at all, so they count as up once connected.
+    /// own.
     fn seems_up(&self, member: NodeId) -> Option<bool> {
         let detector = self.peers.detector(member)?;
         if detector.is_doubted() {

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use super::Membership;
 use super::spread::{NextStep, PushQuorum, PushWaiter};
-use crate::feature::Feature;
 use crate::identity::NodeId;
 use crate::membership::admin::{AdminError, AdminId, AdminResponse};
 use crate::membership::facts::Facts;
@@ -13,19 +12,6 @@ use crate::object::BucketName;
 use crate::time::Deadline;
 
 impl Membership {
-    pub(super) fn require_lifecycle_support(&self) -> Result<(), AdminError> {
-        // Older releases can't join after the first drop, so from then on only check if a peer is known to be
-        // too old.
-        if self.facts.facts().generations.is_empty()
-            || self.peers.all().any(|node| !self.supports(node, Feature::Lifecycles))
-        {
-            self.require_feature(Feature::Lifecycles, |names| AdminError::LifecyclesUnsupported {
-                names,
-            })?;
-        }
-        Ok(())
-    }
-
     /// Starts a drop by syncing buckets with the members, since one of them may know of a drop that this node
     /// has missed.
     pub(super) fn start_drop(
@@ -35,7 +21,6 @@ impl Membership {
         deadline: Deadline,
     ) -> Result<(), AdminError> {
         self.require_majority(self.member_ring()?)?;
-        self.require_lifecycle_support()?;
         self.list_buckets(requester, deadline, NextStep::Drop(bucket, deadline))
     }
 

@@ -6,4 +6,5 @@ mod moving;
 mod naming;
 mod properties;
 mod users;
+mod versions;
 mod world;

@@ -1,7 +1,6 @@
 //! Tracks cluster time ([`crate::membership::clocks`]), and reports when the system clock disagrees with it.
 
 use super::Membership;
-use crate::feature::Feature;
 use crate::identity::NodeId;
 use crate::membership::effect::{MembershipEffect, MembershipObservation};
 use crate::time::{ClockOrigin, ClusterClock, MAX_CLOCK_SKEW, Now};
@@ -39,7 +38,6 @@ impl Membership {
             peer != self.config.me
                 && !self.clocks.has_measured(peer)
                 && !self.peers.suspected.contains_key(&peer)
-                && self.supports(peer, Feature::Clocks)
         };
         let is_checked = self.clocks.has_had_majority() || !self.members().any(is_awaited);
         ClusterClock { origin: self.clocks.origin(), is_checked }
@@ -60,11 +58,7 @@ impl Membership {
 
     /// Whether this node has heard the clocks of only a minority of the members since it started.
     pub(super) fn has_reached_only_minority(&self) -> bool {
-        // Older releases send no clock.
-        let is_old_and_up = |peer| {
-            !self.supports(peer, Feature::Clocks) && !self.peers.suspected.contains_key(&peer)
-        };
-        let is_unknown = |peer: &NodeId| !self.clocks.has_sample(*peer) && !is_old_and_up(*peer);
+        let is_unknown = |peer: &NodeId| !self.clocks.has_sample(*peer);
         !self.clocks.has_had_majority()
             && 2 * self.live_peers().filter(is_unknown).count() > self.live_peers().count()
     }

@@ -4,7 +4,6 @@ use super::Membership;
 use crate::feature::{DataFormat, Feature, PeerVersion, supports};
 use crate::identity::NodeId;
 use crate::membership::admin::AdminError;
-use crate::membership::effect::{MembershipEffect, MembershipObservation};
 use crate::membership::facts::Facts;
 use crate::ring::{Plan, StageSlot, WHOLE_RING};
 
@@ -61,13 +60,9 @@ impl Membership {
         self.below_format(DataFormat::SECOND, nodes)
     }
 
-    /// Fails unless every member has reported support for `feature`. A leaving node counts as a member until
-    /// its handover is complete, and afterwards for as long as it runs, because it still serves requests.
-    pub(super) fn require_feature(
-        &self,
-        feature: Feature,
-        make_error: fn(Vec<String>) -> AdminError,
-    ) -> Result<(), AdminError> {
+    /// The other members. A leaving node counts as one until its handover is complete, and afterwards for as long as it
+    /// runs, because it still serves requests.
+    fn serving_peers(&self) -> Result<impl Iterator<Item = NodeId>, AdminError> {
         let facts = self.facts.facts();
         let leavers =
             facts.change.previous.iter().flat_map(|ring| ring.members.keys()).filter(|&&node| {
@@ -75,18 +70,24 @@ impl Membership {
                     && (facts.is_leaving(node) || self.peers.version(node).is_some())
             });
         let nodes = self.member_ring()?.members.keys().chain(leavers);
-        let others = nodes.copied().filter(|node| *node != self.config.me);
-        let too_old = self.names_of(others.clone().filter(|node| !self.supports(*node, feature)));
-        if !too_old.is_empty() {
-            return Err(make_error(too_old));
-        }
-        let unknown = self.names_of(others.filter(|node| self.peers.version(*node).is_none()));
-        if unknown.is_empty() { Ok(()) } else { Err(AdminError::VersionUnknown { names: unknown }) }
+        Ok(nodes.copied().filter(|node| *node != self.config.me))
+    }
+
+    /// Fails unless every member has reported its version since this node started.
+    pub(super) fn require_known_versions(&self) -> Result<(), AdminError> {
+        let unknown = self.serving_peers()?.filter(|node| self.peers.version(*node).is_none());
+        let names = self.names_of(unknown);
+        if names.is_empty() { Ok(()) } else { Err(AdminError::VersionUnknown { names }) }
     }
 
     /// Fails unless all members support regions, and none can be rolled back to a release that doesn't.
     pub(super) fn require_regions(&self) -> Result<(), AdminError> {
-        self.require_feature(Feature::Regions, |names| AdminError::RegionsUnsupported { names })?;
+        let too_old = self.serving_peers()?.filter(|node| !self.supports(*node, Feature::Regions));
+        let names = self.names_of(too_old);
+        if !names.is_empty() {
+            return Err(AdminError::RegionsUnsupported { names });
+        }
+        self.require_known_versions()?;
         let names =
             self.names_of(self.with_first_format(self.member_ring()?.members.keys().copied()));
         if names.is_empty() { Ok(()) } else { Err(AdminError::OldFormat { names }) }
@@ -103,16 +104,7 @@ impl Membership {
                 .names_of(joining.clone().filter(|&node| is_used && !self.supports(node, feature)));
             if names.is_empty() { Ok(()) } else { Err(make_error(names)) }
         };
-        let has_resized = facts.staged.keys().any(|(_, slot)| slot.is_for_whole_ring());
         let has_cancelled = ring.cancellation.is_some() || ring.reinstated > 0;
-        check(Feature::Users, facts.access.is_enforced(), |names| AdminError::UsersUnsupported {
-            names,
-        })?;
-        check(Feature::Lifecycles, !facts.generations.is_empty(), |names| {
-            AdminError::LifecyclesUnsupported { names }
-        })?;
-        check(Feature::Resizing, has_resized, |names| AdminError::ResizingUnsupported { names })?;
-        check(Feature::Types, facts.uses_types, |names| AdminError::TypesUnsupported { names })?;
         let uses_regions = plan.ring.uses_regions()
             || facts.staged.contains_key(&(WHOLE_RING, StageSlot::RegionName))
             || facts.buckets.values().any(|fact| fact.mutable.quorum.region_confirms.is_some());
@@ -165,23 +157,13 @@ impl Membership {
         self.version_of(node).is_none_or(|level| supports(PeerVersion::Level(level), feature))
     }
 
-    fn ignores_users(&self, node: NodeId) -> bool {
-        !self.supports(node, Feature::Users) && self.facts.facts().access.is_enforced()
-    }
-
-    /// Records a peer's feature level. Warns if users exist and the peer is too old to enforce access
-    /// control.
+    /// Records a peer's feature level.
     pub(super) fn record_version(&mut self, from: NodeId, feature_level: u32) {
         if self.peers.detector(from).is_none() && !self.facts.facts().has_just_left(from) {
             self.peers.visitor_versions.insert(from, feature_level);
             return;
         }
         self.peers.visitor_versions.remove(&from);
-        let before = self.peers.version(from);
         self.peers.set_version(from, feature_level);
-        if before != self.peers.version(from) && self.ignores_users(from) {
-            let observation = MembershipObservation::UsersIgnored(from);
-            self.out.push(MembershipEffect::Observe(observation));
-        }
     }
 }

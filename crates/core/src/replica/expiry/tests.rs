@@ -67,12 +67,11 @@ impl Node {
     }
 
     /// Runs an expiry pass at [`EXPIRY`] plus `after`.
-    fn expire(&mut self, after: Duration, may_strip: bool) -> ExpiryOutcome {
+    fn expire(&mut self, after: Duration) -> ExpiryOutcome {
         let (now, mut out) = (EXPIRY.after(after).before(EXPIRY_GRACE), Effects::new());
         self.replica.expiry.start_pass(PARTITION, now);
         let outcome = self.replica.expire(
             |_: &ObjectKey| now,
-            may_strip,
             DiskLevel::Enough,
             &[PARTITION],
             &self.disk,
@@ -108,8 +107,8 @@ fn expiry_strips_value_without_reading_other_rows() {
     node.put(&session, "secret", Some(EXPIRY));
     node.put(&cart, "apple", None);
     let before = node.state(&session);
-    assert_eq!(node.expire(EXPIRY_GRACE / 2, true).bytes, 0, "another clock may be behind");
-    assert_eq!(node.expire(EXPIRY_GRACE, true).bytes, before.encode().len() as u64);
+    assert_eq!(node.expire(EXPIRY_GRACE / 2).bytes, 0, "another clock may be behind");
+    assert_eq!(node.expire(EXPIRY_GRACE).bytes, before.encode().len() as u64);
 
     let after = node.state(&session);
     assert_eq!(after.without_contents(), before.without_contents());
@@ -120,7 +119,7 @@ fn expiry_strips_value_without_reading_other_rows() {
         "a stripped value must never appear as an empty value"
     );
     assert_eq!(ObjectState::count_encoded_values(&after.encode()), Ok(0));
-    assert_eq!(node.expire(Duration::from_hours(1), true).bytes, 0);
+    assert_eq!(node.expire(Duration::from_hours(1)).bytes, 0);
 }
 
 #[test]
@@ -130,20 +129,10 @@ fn merge_restores_prematurely_stripped_value() {
     let original = node.state(&key);
     node.merge(&key, &original.clone().stripped());
     assert_eq!(node.state(&key), original, "a stripped copy replaces nothing");
-    node.expire(EXPIRY_GRACE, true);
+    node.expire(EXPIRY_GRACE);
     assert_ne!(node.state(&key), original);
     node.merge(&key, &original);
     assert_eq!(node.state(&key), original);
-}
-
-#[test]
-fn stripping_is_deferred_in_mixed_version_cluster() {
-    let (mut node, key) = (Node::new(1), object("b", b"session"));
-    node.put(&key, "secret", Some(EXPIRY));
-    node.expire(EXPIRY_GRACE, false);
-    assert!(node.state(&key).has_values());
-    node.expire(2 * EXPIRY_GRACE + RETRY_AFTER, true);
-    assert!(!node.state(&key).has_values());
 }
 
 /// If an unstripped copy survived the merge, it would become the counter's base and the increment would
@@ -153,7 +142,7 @@ fn increment_after_strip_supersedes_unstripped_copies() {
     let (mut node, key) = (Node::new(1), object("b", b"hits"));
     node.put(&key, "5", Some(EXPIRY));
     let (original, now) = (node.state(&key), EXPIRY.after(EXPIRY_GRACE));
-    node.expire(EXPIRY_GRACE, true);
+    node.expire(EXPIRY_GRACE);
     let mut change = Change { seen: Some(Seen::default()), ..Change::default() };
     change.push(None, &Update::add(Amount::from(1)));
     node.change(&key, change, now);
@@ -165,10 +154,10 @@ fn increment_after_strip_supersedes_unstripped_copies() {
 fn deleted_map_members_are_stripped() {
     let (mut node, head) = (Node::new(1), object("b", b"map"));
     let field = node.put_map(&head, None);
-    node.expire(EXPIRY_GRACE, true);
+    node.expire(EXPIRY_GRACE);
     assert!(node.state(&field).has_values());
     node.put(&head, "replaced by a string", None);
-    node.expire(EXPIRY_GRACE, true);
+    node.expire(EXPIRY_GRACE);
     assert_eq!(node.state(&field).entries(), []);
 }
 
@@ -195,7 +184,7 @@ fn expired_map_keeps_members_until_round_sets_floor() {
             &mut out,
         );
         node.sync(&mut out);
-        node.expire(hour, true);
+        node.expire(hour);
         assert_eq!([&head, &field].map(|key| node.state(key).has_values()), [is_kept; 2]);
     }
 }

@@ -74,11 +74,6 @@ impl Call {
                     ShardMessage::StrongResponse { request, result: Box::new(result) },
                 );
             }
-            Origin::ForwardedPut { node, request } => {
-                let replicas = replica_counts(cx.view, &key);
-                let result = result.and_then(|outcome| put_response(&key, &outcome, replicas, &cx));
-                return cx.send(node, ShardMessage::PutResponse { request, result });
-            }
         };
         let elapsed = cx.now.instant.since(info.started_at);
         let replicas = replica_counts(cx.view, &key);

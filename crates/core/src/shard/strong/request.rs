@@ -28,11 +28,6 @@ pub(in crate::shard) enum Origin {
         /// Whether the reply may leave out the value of a put.
         keeps_value: bool,
     },
-    /// Forwarded as a plain put, by a release that predates strong keys.
-    ForwardedPut {
-        node: NodeId,
-        request: RequestId,
-    },
     /// A background task that found the key divergent.
     Task(RequestId),
 }

@@ -7,7 +7,6 @@
 
 use super::{Call, Executor, Host, PendingRequest, StrongKeys, majority, voters};
 use crate::collections::{NodeSet, Nodes};
-use crate::feature::Feature;
 use crate::identity::NodeId;
 use crate::object::{ConflictRule, Content, ObjectKey, Value};
 use crate::protocol::effect::{DiskLevel, Timer};
@@ -16,7 +15,7 @@ use crate::protocol::request::{RequestError, StrongOutcome, StrongRequest};
 use crate::ring::view::View;
 use crate::shard::partition_of;
 use crate::step::StepContext;
-use crate::strong::{Change, Condition, Work, Write};
+use crate::strong::{Change, Work, Write};
 
 /// A request that was forwarded to another proposer.
 #[derive(Clone, Debug)]
@@ -65,15 +64,6 @@ impl StrongKeys {
     ) {
         let mut cx = host.cx();
         let (info, key, now) = (call.info, &call.key, cx.now.instant);
-        if matches!(&work, Work::Write(write) if matches!(write.condition, Condition::Unchanged(_)))
-        {
-            // Skip peers on older releases, which would check only the version for this condition.
-            for peer in cx.view.peers_without(Feature::UnchangedCondition) {
-                if !attempts.nodes.contains(&peer) {
-                    attempts.nodes.push(peer);
-                }
-            }
-        }
         let is_full = cx.disk >= DiskLevel::Reserve && needs_space(&work)
             || matches!(work, Work::Write(_)) && !cx.disk.fits_tombstone(key);
         if is_full && !attempts.nodes.contains(&cx.view.me) {

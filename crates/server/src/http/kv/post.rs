@@ -48,7 +48,7 @@ pub(super) async fn post(api: &ApiState, key: ObjectKey, request: Request) -> Ha
             ));
         }
     };
-    let guard = conditions.into_preconditions(api, &parts.headers, &params, &mutation);
+    let guard = conditions.into_preconditions(&parts.headers, &params, &mutation);
     let result = api.db(options).write(key, mutation, guard).await;
     respond(result.map_err(Problem::from_write)?, add.is_some())
 }

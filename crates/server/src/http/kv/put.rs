@@ -31,7 +31,7 @@ pub(super) async fn put(api: &ApiState, key: ObjectKey, request: Request) -> Han
     };
     value.bytes = buffered.bytes.clone();
     let mutation = Mutation::Put(value, expiry);
-    let guard = conditions.into_preconditions(api, &parts.headers, &params, &mutation);
+    let guard = conditions.into_preconditions(&parts.headers, &params, &mutation);
     respond(api.db(options).write(key, mutation, guard).await.map_err(Problem::from_write)?, false)
 }
 
@@ -52,12 +52,8 @@ pub(super) async fn delete(
     params: &QueryParams,
     headers: &HeaderMap,
 ) -> HandlerResult {
-    let guard = Conditions::parse(&key, headers)?.into_preconditions(
-        api,
-        headers,
-        params,
-        &Mutation::Delete,
-    );
+    let guard =
+        Conditions::parse(&key, headers)?.into_preconditions(headers, params, &Mutation::Delete);
     let mut options = params.db_options()?;
     if key.bucket().is_strong() {
         // Released versions accept quorums here, and use a majority anyway.

@@ -12,7 +12,6 @@ use http::header::{
     IF_UNMODIFIED_SINCE,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
-use stator_core::feature::Feature;
 use stator_core::object::{ObjectDigest, ObjectKey, StrongState, WriteId};
 use stator_core::protocol::request::{StrongOutcome, StrongResponse};
 use stator_core::strong::{Condition, Refusal};
@@ -78,18 +77,14 @@ impl Conditions {
 
     pub(super) fn into_preconditions(
         self,
-        api: &ApiState,
         headers: &HeaderMap,
         params: &QueryParams,
         mutation: &Mutation,
     ) -> Preconditions {
-        let idempotency = self.idempotency_key.map(|(key, sent_at)| {
-            let is_mixed_version = !api.backend.view().all_support(Feature::MetadataInWriteIds);
-            Idempotency {
-                key,
-                sent_at,
-                id: write_id(key, headers, params, mutation, is_mixed_version),
-            }
+        let idempotency = self.idempotency_key.map(|(key, sent_at)| Idempotency {
+            key,
+            sent_at,
+            id: write_id(key, headers, params, mutation),
         });
         Preconditions { idempotency, ..self.guard }
     }
@@ -255,15 +250,8 @@ fn idempotency_key(headers: &HeaderMap) -> Result<Option<(u128, WallTime)>, Prob
     Ok(Some((id, sent_at)))
 }
 
-/// Derives the id of a retryable write from its idempotency key and content. In a mixed-version cluster,
-/// omits the inputs that older releases don't hash, so that a retry on another node gets the same id.
-fn write_id(
-    key: u128,
-    headers: &HeaderMap,
-    params: &QueryParams,
-    mutation: &Mutation,
-    is_mixed_version: bool,
-) -> WriteId {
+/// Derives the id of a retryable write from its idempotency key and content.
+fn write_id(key: u128, headers: &HeaderMap, params: &QueryParams, mutation: &Mutation) -> WriteId {
     let names = [IF_MATCH, IF_NONE_MATCH, headers::CONTEXT, FENCE, headers::TTL, headers::EXPIRES];
     let number = if let Mutation::Add(amount, _) = mutation { amount.whole() } else { None };
     let number = number.unwrap_or_default().to_be_bytes();
@@ -276,12 +264,10 @@ fn write_id(
         Mutation::Renew(_) => [&b"renew"[..], b""],
         Mutation::Update(..) => [&b"update"[..], b""],
     });
-    if !is_mixed_version {
-        parts.extend(params.get("renew").map(str::as_bytes));
-        if let Mutation::Put(value, _) = mutation {
-            parts.push(&value.metadata.content_type);
-            parts.extend(value.metadata.user.iter().flat_map(|(name, text)| [&name[..], text]));
-        }
+    parts.extend(params.get("renew").map(str::as_bytes));
+    if let Mutation::Put(value, _) = mutation {
+        parts.push(&value.metadata.content_type);
+        parts.extend(value.metadata.user.iter().flat_map(|(name, text)| [&name[..], text]));
     }
     WriteId::for_request(key, &parts)
 }

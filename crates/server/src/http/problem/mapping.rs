@@ -186,11 +186,7 @@ fn admin_kind(error: &AdminError) -> Kind {
         AdminError::User(ChangeError::Exists(_)) => kind::USER_EXISTS,
         AdminError::User(ChangeError::Unknown(_)) => kind::USER_UNKNOWN,
         AdminError::User(_) => kind::USER_INVALID,
-        AdminError::UsersUnsupported { .. }
-        | AdminError::TypesUnsupported { .. }
-        | AdminError::LifecyclesUnsupported { .. }
-        | AdminError::ResizingUnsupported { .. }
-        | AdminError::FormatUnsupported { .. }
+        AdminError::FormatUnsupported { .. }
         | AdminError::RegionsUnsupported { .. }
         | AdminError::OldFormat { .. }
         | AdminError::HaltUnsupported { .. }

@@ -27,7 +27,7 @@ fn field(text: &'static str) -> Update {
 
 /// Runs a script before the third data format, when an update can fail between its head and its members.
 fn run_row_by_row(nodes: usize, partitions: u32, script: impl Fn(&mut Drill)) {
-    run_drill_on(Release::Fourth, nodes, partitions, script);
+    run_drill_on(Release::V0_3, nodes, partitions, script);
 }
 
 fn run_on_both_paths(nodes: usize, partitions: u32, script: impl Fn(&mut Drill)) {

@@ -23,7 +23,7 @@ fn refused_typed_put_keeps_old_value() {
     let cases =
         [(0, 1_001, true), (4, 1, true), (4, 1, false)].map(|case| (Release::Current, case));
     let row_by_row = [(0, 1_001, true), (4, 1, true), (3, 1, true), (3, 1, false)];
-    let cases = cases.into_iter().chain(row_by_row.map(|case| (Release::Fourth, case)));
+    let cases = cases.into_iter().chain(row_by_row.map(|case| (Release::V0_3, case)));
     for (release, (full_disks, nested_members, has_context)) in cases {
         run_drill_on(release, 4, 1, |drill| {
             let key = key("default", "map");

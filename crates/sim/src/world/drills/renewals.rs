@@ -203,7 +203,7 @@ fn renewals_go_on_while_a_node_joins() {
 
 #[test]
 fn only_expire_renews_a_plain_value_during_an_upgrade() {
-    run_drill_on(Release::Fourth, 3, 1, |drill| {
+    run_drill_on(Release::V0_3, 3, 1, |drill| {
         drill.kill(&[0]);
         drill.world.nodes[0].installed_release = Release::Current;
         drill.start(&[0]);

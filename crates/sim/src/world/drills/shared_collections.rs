@@ -57,7 +57,7 @@ fn races_on_a_healthy_cluster_lose_and_tear_nothing() {
 #[test]
 fn same_races_fail_on_the_write_path_of_older_releases() {
     for (pattern, bucket) in PATTERNS {
-        let violations = race(Release::Fourth, 5, pattern, bucket);
+        let violations = race(Release::V0_3, 5, pattern, bucket);
         println!("{} violations, such as {:?}", violations.len(), violations.first());
         assert!(!violations.is_empty(), "{pattern:?}");
     }
@@ -213,7 +213,7 @@ fn member_of_both_versions_is_found_during_a_swap_of_any_size() {
             assert_eq!(denials_during_swap(drill, numbers(0..old), numbers(50..50 + new)), 0);
         });
     }
-    run_drill_on(Release::Fourth, 3, 1, |drill| {
+    run_drill_on(Release::V0_3, 3, 1, |drill| {
         assert!(denials_during_swap(drill, numbers(0..600), numbers(50..650)) > 0);
     });
 }

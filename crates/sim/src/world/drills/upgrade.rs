@@ -20,14 +20,14 @@ fn formats(drill: &Drill) -> [DataFormat; 3] {
 
 #[test]
 fn format_rises_only_after_last_upgrade() {
-    run_drill_on(Release::Third, 3, 8, |drill| {
+    run_drill_on(Release::V0_2, 3, 8, |drill| {
         install(drill, 0, Release::Current);
         install(drill, 1, Release::Current);
         // The last node is upgraded while the first one is being rolled back.
         drill.kill(&[0]);
         drill.wait(10);
         install(drill, 2, Release::Current);
-        install(drill, 0, Release::Third);
+        install(drill, 0, Release::V0_2);
         assert_eq!(formats(drill), [DataFormat::FIRST; 3]);
         drill.world.send_admin_request(1, AdminRequest::MakeStrong(2));
         drill.wait(10);
@@ -43,9 +43,9 @@ fn format_rises_only_after_last_upgrade() {
 
 #[test]
 fn format_rises_as_far_as_the_oldest_release_reads() {
-    run_drill_on(Release::Third, 3, 8, |drill| {
+    run_drill_on(Release::V0_2, 3, 8, |drill| {
         install(drill, 0, Release::Current);
-        install(drill, 1, Release::Fourth);
+        install(drill, 1, Release::V0_3);
         install(drill, 2, Release::Current);
         assert_eq!(formats(drill), [DataFormat::SECOND; 3]);
         install(drill, 1, Release::Current);
@@ -57,8 +57,7 @@ fn format_rises_as_far_as_the_oldest_release_reads() {
 #[test]
 fn old_release_cannot_join_upgraded_cluster() {
     run_drill(3, 8, |drill| {
-        for (release, members) in [(Release::Third, 3), (Release::Fourth, 3), (Release::Current, 4)]
-        {
+        for (release, members) in [(Release::V0_2, 3), (Release::V0_3, 3), (Release::Current, 4)] {
             install(drill, 3, release);
             drill.commit(0, None, StagedChange::Rebalance(drill.world.layout.ring.version));
             drill.wait(30);

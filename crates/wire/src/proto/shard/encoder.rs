@@ -1,25 +1,18 @@
-//! Queues a shard's messages for one connection, in the cheapest form that the peer can read.
+//! Queues a shard's messages for one connection, in their cheapest form.
 
 use super::compact::{self, Header};
 use crate::frame::FrameError;
 use crate::frame::queue::{FrameQueue, MAX_BATCH};
-use crate::proto::encode_shard_for;
-use stator_core::feature::{Feature, PeerVersion, supports};
+use crate::proto::encode_shard_compact;
 use stator_core::protocol::message::ShardMessage;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct ShardEncoder {
-    /// The negotiated protocol version.
-    protocol: u32,
     /// The header of the most recently queued batch.
     header: Header,
 }
 
 impl ShardEncoder {
-    pub fn new(protocol: u32) -> Self {
-        Self { protocol, header: Header::default() }
-    }
-
     /// Queues a message. Consecutive reads, writes and responses are batched into one frame, where they share
     /// the ring version and sync mark.
     #[inline]
@@ -29,8 +22,8 @@ impl ShardEncoder {
         queue: &mut FrameQueue,
     ) -> Result<(), FrameError> {
         let is_small = compact::state_bytes(message).is_some_and(|bytes| bytes <= MAX_BATCH);
-        if !is_small || !supports(PeerVersion::Protocol(self.protocol), Feature::CompactEncoding) {
-            return queue.push(|out| encode_shard_for(self.protocol, message, out));
+        if !is_small {
+            return queue.push(|out| encode_shard_compact(message, out));
         }
         queue.push_batched(|is_first, out| {
             if is_first {

@@ -99,7 +99,7 @@ fn seeded_samples(golden: &mut Golden) {
     golden.add_seeded(8000, values::shard_message(), encode_shard, |message| {
         format!("shard message {:02}", field_number(message, encode_shard))
     });
-    let compact = |message: &ShardMessage, out: &mut BytesMut| encode_shard_for(4, message, out);
+    let compact = encode_shard_compact;
     golden.add_seeded(2000, values::shard_message(), compact, |_| {
         "shard message of protocol 4".into()
     });

@@ -52,7 +52,7 @@ proptest! {
         if let ShardMessage::ForwardPut { clock, .. } = &mut message {
             *clock = Stamp::from_bits(regions.into());
         }
-        let compact = to_bytes(&message, |message, out| encode_shard_for(4, message, out));
+        let compact = to_bytes(&message, encode_shard_compact);
         prop_assert_eq!(decode_last(compact), Ok(message.clone()));
         prop_assert_eq!(decode_shard(to_bytes(&message, encode_shard)), Ok(message));
     }

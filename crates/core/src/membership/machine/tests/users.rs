@@ -1,14 +1,12 @@
-//! Tests users during splits, crashes and upgrades, and typed objects during upgrades.
+//! Tests users during splits and crashes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::world::{Flags, NetworkFaults, World, assert_committed, assert_refused, id};
+use super::world::{NetworkFaults, World, assert_committed, assert_refused, id};
 use crate::access::{ChangeError, Grant, Revocation, Secret, SecretId, UserChange, UserName};
-use crate::feature::Feature;
 use crate::identity::NodeId;
 use crate::membership::admin::{AdminError, AdminRequest, AdminResponse, AdminResult};
-use crate::membership::effect::MembershipObservation;
 use crate::ring::StagedChange;
 
 const NODES: u64 = 5;
@@ -171,101 +169,18 @@ fn token_revoked_during_split_stays_revoked() {
     }
 }
 
-/// An old version ignores permissions, so it would allow every request.
-/// A cluster that a current node has founded admits no old one, so a member only begins to announce an old release.
-fn with_last_node_old(count: u64) -> World {
-    let mut world = World::cluster(1, count);
-    world.old_nodes.insert(id(count));
-    world.run(Duration::from_secs(5));
-    world
-}
-
+/// The member may run the first build, which knows no users and can't connect.
 #[test]
-fn adding_user_requires_support_on_all_members() {
-    let mut world = with_last_node_old(3);
-    let is_too_old = |error: &AdminError| {
-        *error == AdminError::UsersUnsupported { names: vec!["n3".to_owned()] }
-    };
-    assert_refused(&add(&mut world, 1), is_too_old);
+fn first_user_waits_for_a_member_that_was_never_heard() {
+    let mut world = World::cluster(1, 3);
     world.kill(id(3));
+    world.kill(id(1));
+    world.restart(id(1));
     world.run(Duration::from_secs(30));
-    assert_refused(&add(&mut world, 1), is_too_old);
-    world.old_nodes.clear();
+    assert_refused(&add(&mut world, 1), |error| {
+        *error == AdminError::VersionUnknown { names: vec!["n3".to_owned()] }
+    });
     world.restart(id(3));
     world.run(Duration::from_secs(5));
     assert!(add(&mut world, 1).is_ok());
-}
-
-#[test]
-fn old_leaver_blocks_features_until_it_is_stopped() {
-    let is_too_old = |error: &AdminError| {
-        *error == AdminError::UsersUnsupported { names: vec!["n4".to_owned()] }
-    };
-    let mut world = with_last_node_old(4);
-    world.stalled_nodes.insert(id(4));
-    assert!(
-        world.call(id(1), AdminRequest::Stage { node: id(4), change: StagedChange::Leave }).is_ok()
-    );
-    assert_committed(&world.commit(id(1), 3));
-    assert_refused(&add(&mut world, 1), is_too_old);
-
-    world.stalled_nodes.clear();
-    for node in [id(1), id(4)] {
-        world.kill(node);
-        world.restart(node);
-    }
-    world.run(Duration::from_mins(3));
-    assert!(world.is_settled(id(1)));
-    assert_refused(&add(&mut world, 1), is_too_old);
-
-    world.kill(id(4));
-    world.run(Duration::from_mins(3));
-    assert!(add(&mut world, 1).is_ok());
-    let view = world.nodes[&id(2)].view.as_ref().expect("a view");
-    assert!(view.all_support(Feature::OrderedListings));
-}
-
-#[test]
-fn old_node_cannot_join_cluster_with_users() {
-    let mut world = World::cluster(1, 2);
-    assert!(add(&mut world, 1).is_ok());
-    world.old_nodes.insert(id(3));
-    world.start(id(3), &Flags { seeds: vec!["n1".into()], ..Flags::default() });
-    world.run(Duration::from_secs(5));
-    let version = world.version(id(1)) + 1;
-    let result = world.commit(id(1), version);
-    assert_refused(&result, |error| matches!(error, AdminError::UsersUnsupported { .. }));
-    let observations = &world.nodes[&id(1)].observations;
-    assert!(observations.contains(&MembershipObservation::UsersIgnored(id(3))), "{observations:?}");
-}
-
-#[test]
-fn old_node_cannot_replace_member_of_cluster_with_users() {
-    let mut world = World::cluster(1, 3);
-    assert!(add(&mut world, 1).is_ok());
-    world.old_nodes.insert(id(9));
-    world.start_as("n3", id(9), &Flags { seeds: vec!["n1".into()], ..Flags::default() });
-    world.run(Duration::from_secs(5));
-    let change = crate::ring::StagedChange::ReplaceBy(id(9));
-    assert!(world.call(id(1), AdminRequest::Stage { node: id(3), change }).is_ok());
-    let result = world.commit(id(1), world.version(id(1)) + 1);
-    assert_refused(&result, |error| matches!(error, AdminError::UsersUnsupported { .. }));
-}
-
-/// An old version would treat the rows of typed objects as damaged.
-#[test]
-fn types_require_full_upgrade_and_block_old_joiners() {
-    let is_too_old = |error: &AdminError| matches!(error, AdminError::TypesUnsupported { .. });
-    let mut world = with_last_node_old(2);
-    assert_refused(&world.call(id(1), AdminRequest::EnableTypes), is_too_old);
-    world.kill(id(2));
-    world.old_nodes.clear();
-    world.restart(id(2));
-    world.run(Duration::from_secs(5));
-    assert!(world.call(id(1), AdminRequest::EnableTypes).is_ok());
-    world.old_nodes.insert(id(3));
-    world.start(id(3), &Flags { seeds: vec!["n1".into()], ..Flags::default() });
-    world.run(Duration::from_secs(5));
-    let version = world.version(id(2)) + 1;
-    assert_refused(&world.commit(id(2), version), is_too_old);
 }

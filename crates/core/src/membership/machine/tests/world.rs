@@ -103,7 +103,7 @@ pub(super) struct World {
     pub(super) stalled_nodes: BTreeSet<NodeId>,
     /// The levels that each node has published for each ring. They must never decrease.
     levels: BTreeMap<(NodeId, RingVersion), BTreeMap<Partition, MoveLevel>>,
-    /// Nodes that run a version without user support.
+    /// Nodes that run 0.2.0.
     pub(super) old_nodes: BTreeSet<NodeId>,
     /// Nodes that any published view has listed as dead.
     pub(super) ever_dead: BTreeSet<NodeId>,

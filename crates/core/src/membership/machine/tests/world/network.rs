@@ -33,7 +33,7 @@ impl World {
         if let MembershipMessage::Heartbeat { feature_level, .. } = &mut message
             && self.old_nodes.contains(&from)
         {
-            *feature_level = 0;
+            *feature_level = 5;
         }
         self.sent.push((from, to, kind(&message)));
         let is_two_way = self.can_reach(from, to) && self.can_reach(to, from);
