@@ -38,7 +38,8 @@ pub struct NodeDocument {
     /// The size of its store on disk.
     #[serde(default)]
     pub disk_bytes: u64,
-    /// How much of its store was copied to another engine, in percent, if that is under way.
+    /// How much of its store was copied to another engine, in percent. Only releases up to 0.3.0 do that while
+    /// they serve.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store_moved_percent: Option<u8>,
     /// Where clients on other machines can connect to it without encryption.

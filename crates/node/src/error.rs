@@ -8,6 +8,7 @@ use stator_core::identity::{BootNumber, ClusterId, NodeId};
 use stator_core::protocol::store::StoreError;
 use stator_core::quote::shell_path;
 use stator_store::{OpenError, file_system};
+use stator_wire::hello::ProtocolMismatch;
 
 /// Why a node failed to start. Nothing was changed, except possibly its boot number.
 #[derive(Debug, thiserror::Error)]
@@ -54,6 +55,9 @@ pub enum StartError {
     Listen { address: SocketAddr, source: io::Error },
     #[error(transparent)]
     OpenStore(#[from] OpenError),
+    /// The directory is from 0.1.0, and these peers still run that release.
+    #[error("0.1.0 still runs on {}, and this release can't connect to it, so nothing was changed: {}", names.join(", "), ProtocolMismatch::FIRST_RELEASE_ADVICE)]
+    FirstReleasePeers { names: Vec<String> },
     /// The store was opened but can't be used.
     #[error("the store {} can't be used: {source}", path.display())]
     Store { path: PathBuf, source: StoreError },

@@ -22,6 +22,7 @@ mod config;
 mod disk;
 mod error;
 mod failure;
+mod first_release;
 mod handle;
 mod identity;
 mod inbox;

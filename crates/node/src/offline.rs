@@ -17,7 +17,7 @@ use stator_core::ring::Ring;
 use stator_core::time::Stamp;
 use stator_core::token::Token;
 use stator_core::types::{Head, last_exact_delete, member_value};
-use stator_store::{DiskEngine, DiskSettings, Gap, OpenedStore};
+use stator_store::{DiskSettings, Gap, OpenedStore};
 
 use crate::error::StartError;
 use crate::identity::{DataDir, Identity};
@@ -114,8 +114,7 @@ impl OfflineStore {
             let message = format!("the node of {} has never stored anything", path.display());
             return Err(StartError::Config(message));
         };
-        // Request the old engine, so that opening an old store doesn't migrate it.
-        let settings = DiskSettings { engine: DiskEngine::Fjall, ..DiskSettings::default() };
+        let settings = DiskSettings::default();
         let OpenedStore { store, gap, .. } = open_claimed(&data_dir, &identity, &settings)?;
         let mut rounds = Rounds::default();
         // A round that can't be read counts as zero, which only makes more rows doubtful.

@@ -15,8 +15,6 @@ use rustix::process::{Resource, getrlimit};
 const INTERNAL_RESERVE: u64 = 8192;
 /// The number of descriptors reserved for the store alone, with the same exceptions.
 const STORE_RESERVE: u64 = 2048;
-/// The bounds on the number of tables that the store keeps open.
-const OPEN_TABLES_RANGE: std::ops::RangeInclusive<u64> = 16..=900;
 
 /// The process's open file limit, or `None` if it is unlimited.
 fn limit() -> Option<u64> {
@@ -54,13 +52,6 @@ pub fn can_accept_peer(connection: &impl AsFd) -> bool {
 /// The maximum number of client connections, or `None` if there is no limit.
 pub fn max_clients() -> Option<u64> {
     limit().map(client_limit)
-}
-
-/// Caps the number of tables that the store keeps open.
-pub(crate) fn max_open_tables(requested: usize) -> usize {
-    let Some(limit) = limit() else { return requested };
-    let share = (limit / 8).clamp(*OPEN_TABLES_RANGE.start(), *OPEN_TABLES_RANGE.end());
-    requested.min(usize::try_from(share).unwrap_or(usize::MAX))
 }
 
 /// Whether an error means that the process or the system is out of file descriptors.

@@ -7,10 +7,11 @@ use stator_core::protocol::store::{Store, StoreError};
 use stator_core::quote::shell_path;
 use stator_core::replica::Rounds;
 use stator_core::ring::Ring;
-use stator_store::{DiskEngine, DiskSettings, open_on_disk};
+use stator_store::{DiskSettings, open_on_disk};
 
 use crate::clock::system_time;
 use crate::error::StartError;
+use crate::first_release;
 use crate::identity::{DataDir, Identity};
 use crate::owner;
 use crate::salvage::{Loss, ownership, salvage};
@@ -57,8 +58,8 @@ pub fn declare_restore(path: &Path, scope: RestoreScope) -> Result<RestoreOutcom
         }
         return data_dir.quarantine_store(identity.store_boot).map(RestoreOutcome::Quarantined);
     };
-    let settings =
-        DiskSettings { engine: DiskEngine::detect(&data_dir.store()), ..DiskSettings::default() };
+    first_release::convert_store(&data_dir)?;
+    let settings = DiskSettings::default();
     let opened = open_on_disk(&data_dir.store(), &settings)?;
     let (store, _) = salvage(opened, Loss::NotAccepted, &settings, &data_dir, &identity)?;
     // Update the identity first, because a store that is newer than its identity would be refused.

@@ -97,7 +97,7 @@ pub(crate) fn salvage(
     data_dir: &DataDir,
     identity: &Identity,
 ) -> Result<(Arc<dyn Store>, Option<PathBuf>), StartError> {
-    let OpenedStore { store, gap, suspect_reason, .. } = opened;
+    let OpenedStore { store, gap, suspect_reason, needs_conversion, .. } = opened;
     let Some(reason) = gap.map(|gap| gap.to_string()).or(suspect_reason) else {
         return Ok((store, None));
     };
@@ -127,7 +127,7 @@ pub(crate) fn salvage(
     if let Some(ownership) = ownership {
         scan_partitions(&*store, ownership, min_damage, &mut report).map_err(store_error)?;
     }
-    if report.is_intact() {
+    if report.is_intact() && !needs_conversion {
         clear_suspect(&data_dir.store())
             .map_err(|error| store_error(StoreError::Engine(error.to_string())))?;
         tracing::info!("the whole store can be read: it is used as it is");

@@ -1,8 +1,8 @@
-//! Benchmarks a disk engine: synced puts in several batch sizes, overwrites, gets, a scan, opening, dropping
-//! a range, and memory use. Run a release build on the target disk, alternating between the engines:
+//! Benchmarks the disk engine: synced puts in several batch sizes, overwrites, gets, a scan, opening, dropping
+//! a range, and memory use. Run a release build on the target disk:
 //!
 //! ```text
-//! cargo run --release -p stator-store --example measure -- log|fjall DIR [VALUE_BYTES [THOUSAND_OBJECTS]]
+//! cargo run --release -p stator-store --example measure -- DIR [VALUE_BYTES [THOUSAND_OBJECTS]]
 //! ```
 //!
 //! DIR must not exist. It is created, and kept afterwards so that you can inspect the files.
@@ -13,7 +13,7 @@ use std::{env, fs};
 
 use bytes::Bytes;
 use stator_core::protocol::store::{Batch, KeyRange, Keyspace, Store};
-use stator_store::{FjallSettings, FjallStore, LogStore};
+use stator_store::LogStore;
 
 type BenchResult<T> = Result<T, Box<dyn std::error::Error>>;
 
@@ -23,16 +23,10 @@ const GETS: u64 = 200_000;
 
 fn main() -> BenchResult<()> {
     let mut arguments = env::args().skip(1);
-    let engine = arguments.next().ok_or("name an engine: log or fjall")?;
     let dir = PathBuf::from(arguments.next().ok_or("name a directory that does not exist")?);
     let value_bytes = arguments.next().map_or(Ok(1024), |bytes| bytes.parse())?;
     let objects = 1000 * arguments.next().map_or(Ok(200), |thousands| thousands.parse::<u64>())?;
-    let open = || -> BenchResult<Box<dyn Store>> {
-        Ok(match &*engine {
-            "log" => Box::new(LogStore::open(&dir)?),
-            _ => Box::new(FjallStore::open(&dir, &FjallSettings::default())?),
-        })
-    };
+    let open = || -> BenchResult<Box<dyn Store>> { Ok(Box::new(LogStore::open(&dir)?)) };
 
     let before = Usage::now();
     let store = open()?;

@@ -7,10 +7,6 @@ use stator_core::protocol::store::Keyspace;
 pub(crate) struct PerKeyspace<T>([T; Keyspace::ALL.len()]);
 
 impl<T> PerKeyspace<T> {
-    pub(crate) fn from_fn(make: impl FnMut(Keyspace) -> T) -> Self {
-        Self(Keyspace::ALL.map(make))
-    }
-
     /// Creates a value for each keyspace, stopping at the first error.
     pub(crate) fn try_from_fn<E>(
         mut make: impl FnMut(Keyspace) -> Result<T, E>,

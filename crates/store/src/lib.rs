@@ -1,12 +1,13 @@
 //! Local persistence engines behind the core's [`Store`](stator_core::protocol::store::Store) trait (the
 //! paper, section 5: the engine is pluggable, so that it can suit the application's objects).
 //!
-//! Three engines implement the same contract, which a shared conformance suite (`tests/conformance`) checks:
+//! Two engines implement the same contract, which a shared conformance suite (`tests/conformance`) checks:
 //!
-//! - [`LogStore`]: the default disk engine, a value log with an index of sorted tables;
-//! - [`FjallStore`]: an LSM tree used by earlier versions, whose stores migrate online to a [`LogStore`];
+//! - [`LogStore`]: the disk engine, a value log with an index of sorted tables;
 //! - [`MemoryStore`]: ordered maps in memory, for tests, caches and the simulator. Its [`MemoryDisk`]
 //!   outlives a simulated crash, and loses, keeps or damages data on request.
+//!
+//! The stores of the first release have a third engine, which is only read, to [`convert`] them.
 //!
 //! To understand [`LogStore`], start with `engine`, then follow a write into `log` and `index`. Both build on
 //! `disk`, which tests simulate at the sector level.
@@ -37,9 +38,10 @@ pub use directory::{OpenError, retry_while_busy};
 pub use disk::{with_priority, with_progress};
 pub use log::Gap;
 pub use log_store::LogStore;
-pub use lsm::{FjallSettings, FjallStore, TornTail};
+pub use lsm::TornTail;
 pub use memory::{MemoryDisk, MemorySnapshot, MemoryStore};
+pub use migration::{check_room_to_convert, convert, needs_conversion};
 pub use on_disk::{
-    DiskEngine, DiskSettings, OpenedStore, clear_suspect, exists_in, open_on_disk, release_spare,
+    DiskSettings, OpenedStore, clear_suspect, exists_in, open_on_disk, release_spare,
 };
 pub use salvage::{copy_range, copy_readable, find_damage, is_readable};

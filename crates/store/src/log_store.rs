@@ -39,7 +39,7 @@ use crate::directory::{OpenError, lock, replace_durably, suspect, write_durably}
 use crate::disk::{self, Disk, RealDisk};
 use crate::engine::{Engine, Sizes, VerifyCursor};
 use crate::salvage::next_key;
-use crate::{TornTail, file_system, limits, record};
+use crate::{DiskSettings, TornTail, file_system, limits, record};
 
 const MIB: u64 = 1 << 20;
 const SIZES: Sizes = Sizes {
@@ -94,6 +94,14 @@ impl LogStore {
     /// Opens the store in `dir`, which is created if missing.
     pub fn open(dir: &Path) -> Result<Self, OpenError> {
         Self::open_with(dir, SIZES, false)
+    }
+
+    pub(crate) fn open_with_settings(
+        dir: &Path,
+        settings: &DiskSettings,
+    ) -> Result<Self, OpenError> {
+        let memtable = settings.memtable_bytes.unwrap_or(SIZES.memtable);
+        Self::open_with(dir, Sizes { memtable, ..SIZES }, false)
     }
 
     /// Opens a store that overlays an older one, and so must keep its deletions.

@@ -7,35 +7,14 @@ use std::sync::Arc;
 use stator_core::protocol::store::Store;
 
 use crate::directory::suspect;
-use crate::migration::{Layers, MigratingStore};
-use crate::{FjallSettings, FjallStore, Gap, LogStore, OpenError, TornTail};
-
-/// An engine that stores objects on disk.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum DiskEngine {
-    /// Stator's own ([`LogStore`]).
-    #[default]
-    Log,
-    /// The engine of earlier versions ([`FjallStore`]).
-    Fjall,
-}
-
-impl DiskEngine {
-    /// Detects which engine handles writes for the existing store in `dir`.
-    pub fn detect(dir: &Path) -> Self {
-        if LogStore::exists_in(dir) { Self::Log } else { Self::Fjall }
-    }
-}
+use crate::migration::{Layers, needs_conversion};
+use crate::{Gap, LogStore, OpenError, TornTail, lsm};
 
 /// Settings of a store on disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DiskSettings {
-    /// The engine for a new store. An existing [`DiskEngine::Fjall`] store can migrate to
-    /// [`DiskEngine::Log`], but not the reverse.
-    pub engine: DiskEngine,
-    pub fjall: FjallSettings,
-    /// The disk space that a migration must leave free.
-    pub min_free_bytes: u64,
+    /// Replaces the size at which recent writes go into a table, so that a test gets tables early.
+    pub memtable_bytes: Option<u64>,
 }
 
 /// An open store, and any problems found while opening it.
@@ -50,41 +29,29 @@ pub struct OpenedStore {
     /// Set if synced writes are missing. The store is then read-only, and any value may be stale or absent,
     /// so it is only good for salvage.
     pub gap: Option<Gap>,
-    /// The additional free space needed before the store can migrate to [`DiskEngine::Log`], if any.
-    pub missing_bytes: Option<u64>,
+    /// Whether the store is read-only, because [`crate::convert`] has not finished.
+    pub needs_conversion: bool,
 }
 
 /// Whether `dir` contains a store of either engine.
 pub fn exists_in(dir: &Path) -> bool {
-    LogStore::exists_in(dir) || FjallStore::exists_in(dir)
+    LogStore::exists_in(dir) || lsm::exists_in(dir)
 }
 
 /// Opens the store in `dir`, which is created if missing.
 pub fn open_on_disk(dir: &Path, settings: &DiskSettings) -> Result<OpenedStore, OpenError> {
-    let io_error = |error| OpenError::from_io(dir, error);
-    let (mut gap, mut missing_bytes) = (None, None);
-    let (store, torn_tail): (Arc<dyn Store>, _) =
-        match Layers::detect(dir, settings).map_err(io_error)? {
-            Layers::New => {
-                let store = LogStore::open(dir)?;
-                gap = store.engine.gap();
-                let torn_tail = store.torn_tail();
-                (Arc::new(store), torn_tail)
-            }
-            Layers::Both => {
-                let (store, torn_tail) = MigratingStore::open(dir, settings)?;
-                gap = store.gap();
-                (Arc::new(store), torn_tail)
-            }
-            Layers::Old { missing_bytes: shortfall } => {
-                let store = FjallStore::open(dir, &settings.fjall)?;
-                let torn_tail = store.torn_tail();
-                missing_bytes = shortfall;
-                (Arc::new(store), torn_tail)
-            }
-        };
-    let suspect_reason = suspect::get(dir).map_err(io_error)?;
-    Ok(OpenedStore { store, torn_tail, suspect_reason, gap, missing_bytes })
+    let needs_conversion = needs_conversion(dir)?;
+    let (gap, torn_tail, store): (_, _, Arc<dyn Store>) = if needs_conversion {
+        let layers = Layers::open(dir)?;
+        let new = layers.new.as_ref();
+        let torn_tail = layers.old.torn_tail.or(new.and_then(LogStore::torn_tail));
+        (new.and_then(|new| new.engine.gap()), torn_tail, Arc::new(layers))
+    } else {
+        let store = LogStore::open_with_settings(dir, settings)?;
+        (store.engine.gap(), store.torn_tail(), Arc::new(store))
+    };
+    let suspect_reason = suspect::get(dir).map_err(|error| OpenError::from_io(dir, error))?;
+    Ok(OpenedStore { store, torn_tail, suspect_reason, gap, needs_conversion })
 }
 
 /// Releases about `bytes` of the space that the closed store in `dir` has preallocated, and returns the

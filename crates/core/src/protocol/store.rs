@@ -171,8 +171,6 @@ pub struct StoreStats {
     pub syncs: u64,
     /// Free disk space that the engine may need for compaction, in bytes.
     pub compaction_bytes: u64,
-    /// Progress of the migration from an older engine's store, in percent; `None` if there is no such store.
-    pub migrated_percent: Option<u8>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

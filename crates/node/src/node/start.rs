@@ -24,7 +24,7 @@ use stator_core::ring::view::View;
 use stator_core::ring::{Member, Ring};
 use stator_core::shard::StoreCondition;
 use stator_core::token::PartitionCount;
-use stator_store::{MemoryStore, open_on_disk, release_spare};
+use stator_store::{MemoryStore, check_room_to_convert, open_on_disk, release_spare};
 
 use super::{Node, Threads};
 use crate::backup_pacer::BackupPacer;
@@ -34,13 +34,13 @@ use crate::config::{Engine, FoundingMode, NodeConfig};
 use crate::disk;
 use crate::error::StartError;
 use crate::failure::Failure;
+use crate::first_release;
 use crate::handle::{InFlight, NodeCounters, NodeHandle, Shared};
 use crate::identity::{DataDir, Identity, LastBackup, spawn_saver};
 use crate::key_locks::KeyLocks;
 use crate::mail::{MembershipMailbox, ShardEvent};
 use crate::me::{JoinStatus, Me, SecretMismatch};
 use crate::membership::{self, ReadinessGate};
-use crate::open_files;
 use crate::owner::{self, ClaimOutcome};
 use crate::peer_contact::PeerContact;
 use crate::pubsub_peers::PubSubPeers;
@@ -83,9 +83,10 @@ fn release_space(config: &NodeConfig) -> bool {
 fn try_start(mut config: NodeConfig) -> Result<Node, StartError> {
     let clock = Clock::start();
     let data_dir = DataDir::lock(&config.data_dir)?;
-    if let Engine::Disk(settings) = &mut config.engine {
-        settings.fjall.max_open_files = open_files::max_open_tables(settings.fjall.max_open_files);
-        settings.min_free_bytes = disk::target_free_bytes(&config.data_dir, config.disk_reserve);
+    first_release::check_peers(&data_dir, &config.keyring)?;
+    let min_free_bytes = disk::target_free_bytes(&config.data_dir, config.disk_reserve);
+    if config.engine != Engine::Memory {
+        check_room_to_convert(&data_dir.store(), min_free_bytes)?;
     }
     let listener = listen(config.peer_listen)?;
     let mut random = random()?;
@@ -227,26 +228,13 @@ fn open_store(
         }
         Engine::Disk(settings) => {
             data_dir.resume_salvage()?;
+            first_release::convert_store(data_dir)?;
             let opened = open_on_disk(&data_dir.store(), settings)?;
-            if let Some(bytes) = opened.missing_bytes {
-                tracing::warn!(
-                    "the store keeps its old engine, since the disk lacks {} MiB to move it to the new one: \
-                     free some space, and the next start moves it",
-                    bytes.div_ceil(1 << 20)
-                );
-            }
             if let Some(torn) = opened.torn_tail {
                 tracing::warn!(
                     ?torn,
                     "the log ended in the middle of a write that was never acknowledged: the \
                      incomplete write was removed"
-                );
-            }
-            if let Some(percent) = opened.store.stats().migrated_percent {
-                tracing::info!(
-                    percent,
-                    "the store moves to the engine `disk` while the node serves; older versions of \
-                     Stator can't open it any more"
                 );
             }
             let (store, _) = salvage(opened, Loss::NotAccepted, settings, data_dir, identity)?;

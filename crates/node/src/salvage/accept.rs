@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 use stator_core::protocol::store::{Batch, Keyspace, Store, StoreError};
 use stator_core::replica::salvage::Ownership;
 use stator_core::replica::{change_log_rows, drop_lost_objects, key_index_rows};
-use stator_store::{DiskEngine, DiskSettings};
+use stator_store::DiskSettings;
 
 use super::{Loss, ownership, salvage};
 use crate::error::StartError;
+use crate::first_release;
 use crate::identity::{DataDir, Identity};
 use crate::owner::open_claimed;
 
@@ -34,8 +35,8 @@ pub fn accept_loss(path: &Path) -> Result<AcceptedLoss, StartError> {
         )));
     };
     data_dir.resume_salvage()?;
-    let settings =
-        DiskSettings { engine: DiskEngine::detect(&data_dir.store()), ..DiskSettings::default() };
+    first_release::convert_store(&data_dir)?;
+    let settings = DiskSettings::default();
     let opened = open_claimed(&data_dir, &identity, &settings)?;
     let (store, quarantine_path) =
         salvage(opened, Loss::Accepted, &settings, &data_dir, &identity)?;

@@ -10,7 +10,6 @@ use stator_core::protocol::store::{ReadStore, ScanItem};
 use stator_core::replica::quarantine_row;
 use stator_core::ring::{Region, Ring, RingCache, RingVersion};
 use stator_core::token::PartitionCount;
-use stator_store::{DiskEngine, FjallSettings};
 
 use super::*;
 
@@ -34,8 +33,7 @@ struct Fixture {
 
 /// Uses tiny write buffers, so that every kind of entry is flushed to tables.
 fn settings() -> DiskSettings {
-    let fjall = FjallSettings { write_buffer_bytes: 64 << 10, ..FjallSettings::default() };
-    DiskSettings { engine: DiskEngine::Fjall, fjall, ..DiskSettings::default() }
+    DiskSettings { memtable_bytes: Some(64 << 10) }
 }
 
 impl Fixture {
@@ -73,7 +71,7 @@ impl Fixture {
         }
         store.sync().expect("synced");
         // The engine flushes tables in the background, so wait for them. The latest entries may stay in the
-        // journal.
+        // log.
         let deadline = Instant::now() + Duration::from_secs(30);
         for kind in ["objects", "hints", "owner", "tree"] {
             while self.tables_with(&value(kind, DAMAGED_PARTITION, PER_PARTITION / 2)).is_empty() {
@@ -167,7 +165,7 @@ fn value(kind: &str, partition: Partition, index: u64) -> Bytes {
 }
 
 fn is_table(path: &Path) -> bool {
-    path.parent().is_some_and(|dir| dir.ends_with("tables"))
+    path.extension().is_some_and(|extension| extension == "table")
 }
 
 fn walk_files(dir: &Path) -> Vec<PathBuf> {

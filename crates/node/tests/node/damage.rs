@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use stator_node::{Engine, Node, NodeConfig, OfflineStore, StartError, accept_loss};
-use stator_store::{DiskEngine, DiskSettings, FjallSettings};
+use stator_store::DiskSettings;
 use tokio::time::timeout;
 
 use crate::rig::{disk_config, put, start_ready, temp_dir, values, wait_until};
@@ -19,13 +19,8 @@ const FAILURE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Configures a node to flush tables early and to scrub all objects soon after starting.
 fn config(data_dir: &Path) -> NodeConfig {
-    let fjall = FjallSettings { write_buffer_bytes: 64 << 10, ..FjallSettings::default() };
     NodeConfig {
-        engine: Engine::Disk(DiskSettings {
-            engine: DiskEngine::Fjall,
-            fjall,
-            ..DiskSettings::default()
-        }),
+        engine: Engine::Disk(DiskSettings { memtable_bytes: Some(64 << 10) }),
         scrub_interval: Duration::from_secs(1),
         ..disk_config("n1", data_dir)
     }
@@ -46,7 +41,7 @@ fn tables_containing(dir: &Path, value: &[u8]) -> Vec<(PathBuf, usize)> {
         if path.is_dir() {
             return tables_containing(&path, value);
         }
-        let is_table = path.parent().is_some_and(|dir| dir.ends_with("tables"));
+        let is_table = path.extension().is_some_and(|extension| extension == "table");
         // A compaction may have just deleted the table.
         let content = is_table.then(|| fs::read(&path).ok()).flatten().unwrap_or_default();
         let offset = content.windows(value.len()).position(|window| window == value);

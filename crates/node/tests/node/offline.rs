@@ -10,7 +10,7 @@ use stator_core::protocol::request::{NewValue, Operation, Precedence, PutRequest
 use stator_core::quorum::QuorumSettings;
 use stator_core::types::{Change, Edit};
 use stator_node::{Engine, NodeConfig, OfflineStore};
-use stator_store::{DiskEngine, DiskSettings};
+use stator_store::DiskSettings;
 
 use crate::rig::{disk_config, key, put, start_ready, temp_dir};
 
@@ -40,7 +40,7 @@ fn damage(store: &Path) {
 #[tokio::test]
 async fn unreadable_objects_are_reported_without_hiding_others() {
     let dir = temp_dir();
-    let engine = Engine::Disk(DiskSettings { engine: DiskEngine::Log, ..DiskSettings::default() });
+    let engine = Engine::Disk(DiskSettings::default());
     let node = start_ready(NodeConfig { engine, ..disk_config("n1", dir.path()) }).await;
     // A name that is too long for a store key is kept in the value, so it is lost when the value is damaged.
     let long_names: Vec<String> =
@@ -75,7 +75,7 @@ async fn unreadable_objects_are_reported_without_hiding_others() {
 #[tokio::test]
 async fn member_of_damaged_head_is_not_restored() {
     let dir = temp_dir();
-    let engine = Engine::Disk(DiskSettings { engine: DiskEngine::Log, ..DiskSettings::default() });
+    let engine = Engine::Disk(DiskSettings::default());
     let node = start_ready(NodeConfig { engine, ..disk_config("n1", dir.path()) }).await;
     put(&node.handle(), "set", DAMAGED_VALUE).await.expect("acknowledged");
     let member = key("set").member_key(Container::Set, b"a");

@@ -270,7 +270,7 @@ fn document(api: &ApiState, status: &NodeStatus, list_partitions: ListPartitions
         version: env!("CARGO_PKG_VERSION").to_owned(),
         uptime_seconds: stats.uptime.as_secs(),
         disk_bytes: stats.store.disk_bytes,
-        store_moved_percent: stats.store.migrated_percent,
+        store_moved_percent: None,
         unencrypted: api.config.unencrypted.clone(),
         open_to_all: if view.access.is_enforced() {
             Vec::new()

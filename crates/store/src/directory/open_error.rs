@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use rustix::io::Errno;
+use stator_core::protocol::store::StoreError;
 
 /// An error from opening a disk store. Nothing was written unless the message says so.
 #[derive(Debug, thiserror::Error)]
@@ -38,6 +39,29 @@ pub enum OpenError {
         dir: PathBuf,
         /// The underlying I/O error.
         source: io::Error,
+    },
+    /// The store has the engine of the first release, and a second copy doesn't fit on the disk.
+    #[error(
+        "the store in {dir} must be converted from the engine of 0.1.0, and the disk lacks {} MiB for that, so nothing \
+         was changed: free that much and start again, or go on with the release that you ran before",
+        missing_bytes.div_ceil(1 << 20), dir = dir.display()
+    )]
+    NoRoomToConvert {
+        /// The store's directory.
+        dir: PathBuf,
+        /// The additional free space that the conversion needs.
+        missing_bytes: u64,
+    },
+    /// The new store has refused a write during a conversion.
+    #[error(
+        "the conversion of the store in {dir} has stopped: {source}; check the disk and its free space, and start \
+         again: it continues where it stopped", dir = dir.display()
+    )]
+    Conversion {
+        /// The store's directory.
+        dir: PathBuf,
+        /// The error of the write.
+        source: StoreError,
     },
     /// The path, or a part of it, is a file.
     #[error("{dir} is not a directory: choose a directory, or a path that does not exist yet", dir = dir.display())]

@@ -90,11 +90,6 @@ pub(super) fn list(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     Ok(journals)
 }
 
-/// The path of a journal.
-pub(super) fn path(dir: &Path, number: u64) -> PathBuf {
-    dir.join(format!("{number}.jnl"))
-}
-
 fn parse_number(path: &Path) -> Option<u64> {
     path.file_name()?.to_str()?.strip_suffix(".jnl")?.parse().ok()
 }
@@ -244,25 +239,6 @@ impl<R: Read> ChecksumReader<'_, R> {
         }
         Ok(())
     }
-}
-
-/// The disk usage of the journals in `dir`, in bytes. Unreadable journals count as zero.
-pub(super) fn disk_bytes(dir: &Path) -> u64 {
-    let journals = list(dir).unwrap_or_default();
-    let files = journals.iter().filter_map(|(_, path)| crate::file_system::metadata(path).ok());
-    files.map(|file| allocated(&file)).sum()
-}
-
-#[cfg(unix)]
-fn allocated(file: &std::fs::Metadata) -> u64 {
-    /// The unit of `blocks`, whatever the file system's own block size.
-    const BLOCK_BYTES: u64 = 512;
-    std::os::unix::fs::MetadataExt::blocks(file) * BLOCK_BYTES
-}
-
-#[cfg(not(unix))]
-fn allocated(file: &std::fs::Metadata) -> u64 {
-    file.len()
 }
 
 #[cfg(test)]

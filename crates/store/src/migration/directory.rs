@@ -5,10 +5,14 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use super::copy::PROGRESS_FILE;
 use crate::directory::{LOCK_FILE, OpenError, lock, replace_durably, suspect, write_durably};
 use crate::log_store::{FORMAT, VERIFY_CURSOR_FILE, VERSION_FILE};
-use crate::{DiskEngine, DiskSettings, FjallStore, LogStore, file_system};
+use crate::{LogStore, file_system, lsm};
+
+/// The progress file holds either [`COMPLETE`], or a checksum, a keyspace number and the next key. It may
+/// lag, since copying is idempotent.
+pub(super) const PROGRESS_FILE: &str = "moved";
+pub(super) const COMPLETE: &[u8] = b"all";
 
 /// The temporary name of the new version file.
 const TEMP_VERSION_FILE: &str = "version.new";
@@ -18,42 +22,41 @@ pub(super) fn old_dir(dir: &Path) -> PathBuf {
     dir.join("fjall")
 }
 
-/// The stores that a directory contains, or will contain once opened.
+/// How far a directory's store is converted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Layers {
+pub(super) enum Stage {
+    Old,
+    Copying,
+    /// Only the old store's files remain to be removed.
+    Copied,
+    /// The store needs no conversion, or doesn't exist yet.
     New,
-    /// A migration is in progress or about to start.
-    Both,
-    Old {
-        /// The additional free space needed for a second copy, if that is what blocks the migration.
-        missing_bytes: Option<u64>,
-    },
 }
 
-impl Layers {
-    pub(crate) fn detect(dir: &Path, settings: &DiskSettings) -> io::Result<Self> {
-        if LogStore::exists_in(dir) {
-            let is_migrating = file_system::try_exists(&old_dir(dir))?
-                || file_system::try_exists(&dir.join(PROGRESS_FILE))?;
-            return Ok(if is_migrating { Self::Both } else { Self::New });
+impl Stage {
+    pub(super) fn detect(dir: &Path) -> Result<Self, OpenError> {
+        if !LogStore::exists_in(dir) {
+            return if lsm::exists_in(dir) {
+                lsm::check_format(dir).map(|()| Self::Old)
+            } else {
+                Ok(Self::New)
+            };
         }
-        match (FjallStore::exists_in(dir), settings.engine) {
-            (false, DiskEngine::Log) => Ok(Self::New),
-            (true, DiskEngine::Log) if FjallStore::has_supported_format(dir) => {
-                let disk = file_system::disk_space(dir)?;
-                let needed = disk_usage(dir)? + settings.min_free_bytes;
-                Ok(match needed.saturating_sub(disk.free_bytes) {
-                    0 => Self::Both,
-                    shortfall => Self::Old { missing_bytes: Some(shortfall) },
-                })
+        let io_error = |error| OpenError::from_io(dir, error);
+        match fs::read(dir.join(PROGRESS_FILE)) {
+            Ok(progress) if progress == COMPLETE => Ok(Self::Copied),
+            Ok(_) => Ok(Self::Copying),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error(error)),
+            Err(_) if file_system::try_exists(&old_dir(dir)).map_err(io_error)? => {
+                Ok(Self::Copying)
             }
-            _ => Ok(Self::Old { missing_bytes: None }),
+            Err(_) => Ok(Self::New),
         }
     }
 }
 
 /// The disk usage of all files under `dir`.
-fn disk_usage(dir: &Path) -> io::Result<u64> {
+pub(super) fn disk_usage(dir: &Path) -> io::Result<u64> {
     let bytes = file_system::entries(dir)?.into_iter().map(|path| {
         let metadata = file_system::retry(|| fs::symlink_metadata(&path))?;
         if metadata.is_dir() { disk_usage(&path) } else { Ok(metadata.blocks() * 512) }
@@ -86,6 +89,15 @@ pub(super) fn move_fjall_files(dir: &Path) -> Result<(), OpenError> {
         File::open(dir)?.sync_all()
     };
     move_files().map_err(|error: io::Error| OpenError::from_io(dir, error))
+}
+
+/// The progress file goes last. Without it, the rest of the old store would be copied again.
+pub(super) fn remove_old_store(dir: &Path) -> io::Result<()> {
+    match file_system::remove_dir_all(&old_dir(dir)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => File::open(dir)?.sync_all()?,
+    }
+    file_system::remove_file(&dir.join(PROGRESS_FILE))
 }
 
 fn belongs_to_new_store(name: &str) -> bool {

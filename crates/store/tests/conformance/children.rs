@@ -17,22 +17,7 @@ pub(crate) struct Child {
 impl Child {
     /// Starts the ignored test `name` on a store in `dir`.
     pub(crate) fn run(name: &str, dir: &Path) -> Self {
-        Self::start(&mut Command::new(Self::executable()), name, dir)
-    }
-
-    /// Like [`Self::run`], but runs the shell commands in `setup` first.
-    pub(crate) fn run_in_shell(setup: &str, name: &str, dir: &Path) -> Self {
-        let script = format!("{setup}; exec \"$0\" \"$@\"");
-        let mut shell = Command::new("sh");
-        shell.arg("-c").arg(script).arg(Self::executable());
-        Self::start(&mut shell, name, dir)
-    }
-
-    fn executable() -> PathBuf {
-        env::current_exe().expect("a test binary has a path")
-    }
-
-    fn start(command: &mut Command, name: &str, dir: &Path) -> Self {
+        let mut command = Command::new(env::current_exe().expect("a test binary has a path"));
         let command =
             command.args(["--exact", name, "--ignored", "--nocapture"]).env(DIR_ENV_VAR, dir);
         let command = command.stdin(Stdio::piped()).stdout(Stdio::piped());

@@ -1,13 +1,10 @@
 //! The engines under test, and shared helpers.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use stator_core::protocol::store::{Batch, KeyRange, Keyspace, ReadStore, ScanItem, Store};
-use stator_store::{
-    DiskEngine, DiskSettings, FjallSettings, FjallStore, LogStore, MemoryDisk, open_on_disk,
-};
+use stator_store::{LogStore, MemoryDisk};
 use tempfile::TempDir;
 
 /// Backing storage on which a store can be opened repeatedly. Dropping the store closes it cleanly.
@@ -30,20 +27,6 @@ impl Engine for LogEngine {
     }
 }
 
-struct FjallEngine {
-    dir: TempDir,
-}
-
-impl Engine for FjallEngine {
-    fn name(&self) -> &'static str {
-        "fjall"
-    }
-
-    fn open(&self) -> Box<dyn Store> {
-        Box::new(open_fjall(self.dir.path()))
-    }
-}
-
 struct MemoryEngine {
     disk: MemoryDisk,
 }
@@ -61,31 +44,11 @@ impl Engine for MemoryEngine {
 /// Runs `test` on an empty instance of each engine.
 pub(crate) fn for_each_engine(test: impl Fn(&dyn Engine)) {
     let log = LogEngine { dir: tempfile::tempdir().expect("a directory") };
-    let fjall = FjallEngine { dir: tempfile::tempdir().expect("a directory") };
     let memory = MemoryEngine { disk: MemoryDisk::new() };
-    for engine in [&log as &dyn Engine, &fjall, &memory] {
+    for engine in [&log as &dyn Engine, &memory] {
         println!("engine: {}", engine.name());
         test(engine);
     }
-}
-
-/// Runs `test` on a new store directory for each disk engine.
-pub(crate) fn for_each_disk_engine(test: impl Fn(&Path)) {
-    for create in [|dir: &Path| drop(open_log(dir)), |dir: &Path| drop(open_fjall(dir))] {
-        let dir = tempfile::tempdir().expect("a directory");
-        create(dir.path());
-        test(dir.path());
-    }
-}
-
-/// Opens a store with the engine that created it.
-pub(crate) fn open_existing(dir: &Path) -> Arc<dyn Store> {
-    let settings = DiskSettings { engine: DiskEngine::Fjall, ..DiskSettings::default() };
-    open_on_disk(dir, &settings).expect("opens").store
-}
-
-pub(crate) fn open_fjall(dir: &Path) -> FjallStore {
-    FjallStore::open(dir, &FjallSettings::default()).expect("opens")
 }
 
 pub(crate) fn open_log(dir: &Path) -> LogStore {

@@ -1,12 +1,10 @@
 //! After `kill -9` at any moment, all acknowledged writes are present and no batch is partial.
 
-use std::path::Path;
-
 use bytes::Bytes;
 use stator_core::protocol::store::{Batch, Keyspace, Store};
 
 use crate::children::Child;
-use crate::engines::{for_each_disk_engine, open_existing};
+use crate::engines::open_log;
 
 /// Batches per write.
 const BATCHES: u64 = 3;
@@ -15,10 +13,8 @@ const ACKS_BEFORE_KILL: [usize; 4] = [1, 12, 60, 200];
 
 #[test]
 fn kill_preserves_acknowledged_writes_and_atomicity() {
-    for_each_disk_engine(write_and_kill);
-}
-
-fn write_and_kill(dir: &Path) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dir = dir.path();
     let mut last_acked = None;
     for acks in ACKS_BEFORE_KILL {
         let mut writer = Child::run("kill::child_writes_until_killed", dir);
@@ -31,7 +27,7 @@ fn write_and_kill(dir: &Path) {
         while let Some(message) = writer.next_message() {
             last_acked = Some(parse_number(&message));
         }
-        let first_missing = check_prefix(&*open_existing(dir));
+        let first_missing = check_prefix(&open_log(dir));
         assert!(
             Some(first_missing) > last_acked,
             "{last_acked:?} was acknowledged, {first_missing} is missing"
@@ -43,8 +39,8 @@ fn write_and_kill(dir: &Path) {
 #[ignore = "a child process of another test"]
 fn child_writes_until_killed() {
     let Some(dir) = Child::dir() else { return };
-    let store = open_existing(&dir);
-    for number in check_prefix(&*store).. {
+    let store = open_log(&dir);
+    for number in check_prefix(&store).. {
         let batches: Vec<_> = (0..BATCHES).map(|index| batch(number * BATCHES + index)).collect();
         store.write(&batches).expect("written");
         store.sync().expect("synced");

@@ -5,7 +5,6 @@
 
 mod batches;
 mod children;
-mod compaction;
 mod damage;
 mod drop_range;
 mod engines;

@@ -3,10 +3,10 @@
 use std::fs;
 
 use stator_core::protocol::store::Keyspace;
-use stator_store::{FjallSettings, FjallStore, OpenError};
+use stator_store::{LogStore, OpenError};
 
 use crate::children::Child;
-use crate::engines::{for_each_engine, full_range, get, keys, open_fjall, put_batch};
+use crate::engines::{for_each_engine, full_range, get, keys, open_log, put_batch};
 
 #[test]
 fn data_survives_clean_close() {
@@ -46,7 +46,7 @@ fn delete_survives_reopen() {
 fn open_creates_missing_directories() {
     let root = tempfile::tempdir().expect("a directory");
     let dir = root.path().join("data").join("store");
-    drop(open_fjall(&dir));
+    drop(open_log(&dir));
     assert!(dir.is_dir());
 }
 
@@ -56,7 +56,7 @@ fn open_rejects_file_as_directory() {
     let file = root.path().join("file");
     fs::write(&file, "not a store").expect("written");
     for dir in [file.clone(), file.join("store")] {
-        let error = FjallStore::open(&dir, &FjallSettings::default()).expect_err("no directory");
+        let error = LogStore::open(&dir).expect_err("no directory");
         assert!(matches!(error, OpenError::NotADirectory { .. }), "{error:?}");
         assert!(error.to_string().contains("file"), "{error}");
     }
@@ -68,20 +68,20 @@ fn open_fails_while_other_process_holds_store() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut holder = Child::run("reopen::child_holds_store", dir.path());
     assert_eq!(holder.next_message().as_deref(), Some("opened"));
-    let error = FjallStore::open(dir.path(), &FjallSettings::default()).expect_err("in use");
+    let error = LogStore::open(dir.path()).expect_err("in use");
     assert!(matches!(error, OpenError::InUse { .. }), "{error:?}");
     let name = dir.path().display().to_string();
     assert!(error.to_string().contains(&name), "{error}");
     assert!(error.to_string().contains("another stator"), "{error}");
     holder.finish();
-    drop(open_fjall(dir.path()));
+    drop(open_log(dir.path()));
 }
 
 #[test]
 #[ignore = "a child process of another test"]
 fn child_holds_store() {
     let Some(dir) = Child::dir() else { return };
-    let _store = open_fjall(&dir);
+    let _store = open_log(&dir);
     Child::send("opened");
     Child::wait_for_parent();
 }
@@ -89,7 +89,7 @@ fn child_holds_store() {
 #[test]
 fn second_open_in_same_process_fails() {
     let dir = tempfile::tempdir().expect("a directory");
-    let _store = open_fjall(dir.path());
-    let error = FjallStore::open(dir.path(), &FjallSettings::default()).expect_err("in use");
+    let _store = open_log(dir.path());
+    let error = LogStore::open(dir.path()).expect_err("in use");
     assert!(matches!(error, OpenError::InUse { .. }), "{error:?}");
 }

@@ -1,27 +1,24 @@
 use bytes::Bytes;
-use stator_core::protocol::store::{Batch, Keyspace, ReadStore, Store};
+use stator_core::protocol::store::{Batch, Keyspace};
 use tempfile::TempDir;
 
 use super::*;
-use crate::{FjallSettings, FjallStore, OpenError};
+use crate::OpenError;
+use crate::lsm::FjallStore;
+use crate::lsm::tests::OldStore;
 
 const BATCHES: u8 = 3;
-
-fn open(dir: &Path) -> Result<FjallStore, OpenError> {
-    FjallStore::open(dir, &FjallSettings::default())
-}
 
 /// A closed store with three synced batches in its journal.
 fn closed_store() -> TempDir {
     let dir = tempfile::tempdir().expect("a directory");
-    let store = open(dir.path()).expect("opens");
+    let store = OldStore::open(dir.path());
     for number in 0..BATCHES {
         let mut batch = Batch::new();
         batch.put(Keyspace::Objects, vec![number].into(), value(number));
         batch.put(Keyspace::Meta, vec![number].into(), value(number));
         batch.delete(Keyspace::Hints, vec![number].into());
-        store.write(&[batch]).expect("written");
-        store.sync().expect("synced");
+        store.write(&batch);
     }
     dir
 }
@@ -64,8 +61,8 @@ fn open_modified(
     let mut changed = intact.clone();
     change(&mut changed);
     std::fs::write(&path, &changed).expect("written");
-    let outcome = match open(dir) {
-        Ok(store) => Ok((count_batches(&store), store.torn_tail().map(|tail| tail.bytes))),
+    let outcome = match FjallStore::open(dir) {
+        Ok(store) => Ok((count_batches(&store), store.torn_tail.map(|tail| tail.bytes))),
         Err(error @ OpenError::Damaged { .. }) => {
             assert_eq!(std::fs::read(&path).expect("readable"), changed, "nothing was changed");
             Err(error.to_string())
@@ -152,23 +149,4 @@ fn truncated_older_journal_is_damage() {
     let file = OpenOptions::new().write(true).open(&older).expect("opens");
     file.set_len(boundaries[3] as u64 - 1).expect("cut");
     assert!(matches!(repair(dir.path()), Err(JournalError::Damaged(_))));
-}
-
-#[test]
-fn at_most_one_batch_is_unsynced() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let store = open(dir.path()).expect("opens");
-    for number in 0..4_u8 {
-        let mut batch = Batch::new();
-        batch.put(Keyspace::Meta, vec![number].into(), value(number));
-        store.write(&[batch]).expect("written");
-        assert_eq!(store.stats().syncs, u64::from(number));
-    }
-}
-
-#[test]
-fn preallocated_space_does_not_count_as_used() {
-    let dir = closed_store();
-    let used = disk_bytes(dir.path());
-    assert!((1..16 * 1024 * 1024).contains(&used), "{used}");
 }
