@@ -1,13 +1,15 @@
 //! A node's membership state machine. It takes events with the current time, and returns effects.
 //!
-//! See sections 4.8 and 4.9 of the paper. This file only dispatches events. Each concern has its own module:
+//! See sections 4.8 and 4.9 of the paper. This file only dispatches events. Each concern has its own module, and each
+//! part with a state of its own gets the rest as `cx`:
 //!
 //! | module | concern |
 //! | --- | --- |
+//! | `shared` | the facts, the peers, the disk and the time; merging and sending |
 //! | `join` | founding a cluster, finding one by its seeds (rule 14) |
 //! | `planning` | which changes a commit includes, and whether it would lose data |
 //! | `peers` | heartbeats, handshakes, which peers are considered down |
-//! | `spread` | gossip rounds, and urgent pushes |
+//! | `exchange`, `spread` | gossip rounds; urgent pushes |
 //! | `disk` | saving state, and delaying messages until it is durable |
 //! | `identity` | this node's own fact, and the safeguards against copied identities (rule 19) |
 //! | `time` | the cluster's time (rule 7) |
@@ -32,6 +34,7 @@ mod choice;
 mod commit;
 mod conversion;
 mod disk;
+mod exchange;
 mod identity;
 mod join;
 mod lifecycle;
@@ -39,6 +42,7 @@ mod moving;
 mod peers;
 mod planning;
 mod recover;
+mod shared;
 mod spread;
 mod status;
 mod time;
@@ -47,25 +51,19 @@ mod view;
 mod vote;
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::time::Duration;
 
+use self::shared::Shared;
 use crate::identity::{BootNonce, BootNumber, ClusterId, NodeId};
 use crate::membership::MembershipMessage;
-use crate::membership::admin::{AdminId, AdminResult};
-use crate::membership::clocks::Clocks;
-use crate::membership::effect::{MembershipEffect, MembershipInput};
-use crate::membership::facts::{Addresses, Facts, FactsDigest};
+use crate::membership::effect::{MembershipEffect, MembershipInput, SaveId};
+use crate::membership::facts::{Addresses, Facts};
 use crate::membership::gossip::FactBase;
 use crate::membership::register::{Acceptor, Votes};
 use crate::random::Random;
-use crate::ring::{Member, RegionId, Ring, RingVersion, StagedChange, Weight};
-use crate::time::{Instant, Now, WallTime};
+use crate::ring::{Member, RegionId, RingVersion, StagedChange, Weight};
+use crate::time::{Instant, Now};
 use crate::token::PartitionCount;
-
-/// Above this count, buckets are sent in a separate message, so that users and rings still arrive if the
-/// buckets exceed the link's size limit.
-const MAX_INLINE_BUCKETS: usize = 1000;
 
 #[derive(Clone, Debug)]
 pub struct MembershipConfig {
@@ -137,42 +135,14 @@ pub struct RestoredState {
 
 #[derive(Debug)]
 pub struct Membership {
-    config: MembershipConfig,
-    random: Random,
-    cluster: Option<ClusterId>,
-    facts: FactBase,
-    acceptor: Acceptor,
-    disk: disk::Disk,
-    peers: peers::Peers,
+    shared: Shared,
+    joiner: join::Joiner,
     own_fact: identity::OwnFact,
-    discovery: Option<join::Discovery>,
     pushes: spread::Pushes,
-    moves: moving::MoveState,
-    attempt: Option<commit::CommitAttempt>,
+    attempts: commit::Attempts,
     conversions: conversion::Conversions,
-    /// The last reported join state.
-    join_state: Option<join::JoinState>,
-    expulsion: Option<join::Expulsion>,
-    /// When the member that shares this node's name first appeared to be down.
-    namesake_down_since: Option<Instant>,
-    /// The last join request that this node has staged since it started.
-    requested_join: Option<join::JoinState>,
     published: view::PublishedView,
-    /// Messages from this node to itself, which let it vote and acknowledge like any other member.
-    loopback: VecDeque<MembershipMessage>,
     timer: Option<Instant>,
-    stopped: bool,
-    clocks: Clocks,
-    /// Whether the system clock was last reported as skewed.
-    is_clock_wrong: bool,
-    /// See [`View::set_back_from`](crate::ring::view::View).
-    set_back_from: WallTime,
-    /// The cluster time of the current step.
-    now: Now,
-    /// The uncorrected system time of the current step.
-    system_now: Now,
-    /// The effects of the current step.
-    out: Vec<MembershipEffect>,
 }
 
 impl Membership {
@@ -183,8 +153,7 @@ impl Membership {
         let knows_cluster = restored.cluster.is_some();
         // A newer ring may have reinstated the node.
         let is_expelled = facts.ring().is_some_and(|ring| Some(ring.version) == restored.expulsion);
-        let expulsion = is_expelled.then_some(join::Expulsion::Confirmed);
-        Self {
+        let shared = Shared {
             cluster: restored.cluster,
             disk: disk::Disk::new(
                 knows_cluster,
@@ -197,53 +166,49 @@ impl Membership {
             acceptor: Acceptor::new(restored.votes),
             facts,
             peers: peers::Peers::new(&config),
-            own_fact: identity::OwnFact::default(),
-            discovery: None,
-            pushes: spread::Pushes::default(),
-            attempt: None,
-            conversions: conversion::Conversions::default(),
-            join_state: None,
-            expulsion,
-            namesake_down_since: None,
-            requested_join: None,
-            published: view::PublishedView::default(),
+            time: time::Timekeeper::default(),
             loopback: VecDeque::new(),
-            timer: None,
             stopped: false,
-            clocks: Clocks::default(),
-            is_clock_wrong: false,
-            set_back_from: WallTime::default(),
             now: Now::default(),
-            system_now: Now::default(),
             out: Vec::new(),
             config,
             random,
+        };
+        Self {
+            shared,
+            joiner: if is_expelled { join::Joiner::expelled() } else { join::Joiner::default() },
+            own_fact: identity::OwnFact::default(),
+            pushes: spread::Pushes::default(),
+            attempts: commit::Attempts::default(),
+            conversions: conversion::Conversions::default(),
+            published: view::PublishedView::default(),
+            timer: None,
         }
     }
 
     /// Publishes the restored state, then founds or discovers a cluster.
     pub fn start(&mut self, now: Now, out: &mut Vec<MembershipEffect>) {
-        self.set_time(now);
-        if self.check_restored() {
-            self.peers.next_heartbeat = now.instant;
-            if self.expulsion.is_some() {
-                self.report_removal();
+        time::set_time(now, &mut self.shared);
+        if identity::check_restored(&mut self.shared) {
+            self.shared.peers.next_heartbeat = now.instant;
+            if self.joiner.is_expelled() {
+                self.joiner.report_removal(&mut self.shared);
             }
-            self.start_discovery();
+            self.joiner.start_discovery(&mut self.shared);
             self.finish_step();
         }
-        out.append(&mut self.out);
+        out.append(&mut self.shared.out);
     }
 
     /// Handles one event.
     pub fn step(&mut self, now: Now, input: MembershipInput, out: &mut Vec<MembershipEffect>) {
-        if self.stopped {
+        if self.shared.stopped {
             return;
         }
-        self.set_time(now);
+        time::set_time(now, &mut self.shared);
         self.handle_input(input);
         self.finish_step();
-        out.append(&mut self.out);
+        out.append(&mut self.shared.out);
     }
 
     fn handle_input(&mut self, input: MembershipInput) {
@@ -254,18 +219,27 @@ impl Membership {
             MembershipInput::Peer { from, message } => self.receive(from, message),
             MembershipInput::Introduced(introduction) => self.on_handshake(introduction),
             MembershipInput::SeedReached { seed, introduction } => {
-                self.on_seed_reached(&seed, introduction);
+                self.joiner.record_seed(&seed, introduction);
+                self.on_handshake(introduction);
+                self.joiner.maybe_bootstrap(&mut self.shared);
             }
             MembershipInput::LinkDown(node) | MembershipInput::Suspect(node) => {
-                self.peers.suspect(node);
+                self.shared.peers.suspect(node);
             }
-            MembershipInput::NewerRing { peer, version } => self.request_ring(peer, version),
-            MembershipInput::BucketsCreated(buckets) => self.add_buckets(buckets),
+            MembershipInput::NewerRing { peer, version } => {
+                exchange::request_ring(peer, version, &mut self.shared)
+            }
+            MembershipInput::BucketsCreated(buckets) => {
+                admin::add_buckets(buckets, &mut self.shared)
+            }
             MembershipInput::ShardInspected { shard, conversion, is_empty } => {
                 self.on_shard_inspected(shard, conversion, is_empty);
             }
-            MembershipInput::Expelled { by } => self.on_expelled(by),
-            MembershipInput::ShardMoved { shard, progress } => self.on_shard_moved(shard, progress),
+            MembershipInput::Expelled { by } => self.joiner.on_expelled(by, &mut self.shared),
+            MembershipInput::ShardMoved { shard, progress } => {
+                self.shared.moves.record_shard(shard, progress);
+                self.own_fact.has_new_report = true;
+            }
             MembershipInput::Saved(id) => self.on_saved(id),
             MembershipInput::Tick => self.timer = None,
         }
@@ -274,12 +248,14 @@ impl Membership {
     /// Handles a peer's message. It is ignored if this node doesn't belong to a cluster yet, or the peer
     /// belongs to another one.
     fn receive(&mut self, from: NodeId, message: MembershipMessage) {
-        if from == self.config.me || !self.disk.knows_cluster || self.peers.foreign.contains(&from)
+        if from == self.shared.config.me
+            || !self.shared.disk.knows_cluster
+            || self.shared.peers.foreign.contains(&from)
         {
             return;
         }
-        self.peers.on_message(self.now.instant, from);
-        self.on_accepted_by(from);
+        self.shared.peers.on_message(self.shared.now.instant, from);
+        self.joiner.on_accepted_by(from, &mut self.shared);
         self.deliver(from, message);
     }
 
@@ -292,136 +268,99 @@ impl Membership {
                 feature_level,
                 clock,
             } => {
-                if clock.is_some_and(|sample| self.clocks.record(self.now.instant, from, sample)) {
-                    self.compare_clocks();
+                if clock.is_some_and(|sample| {
+                    self.shared.time.clocks.record(self.shared.now.instant, from, sample)
+                }) {
+                    time::compare_clocks(&mut self.shared);
                 }
-                self.record_version(from, feature_level);
-                self.on_heartbeat(from, sequence, echo, wants_response);
+                versions::record_version(from, feature_level, &mut self.shared);
+                peers::on_heartbeat(from, sequence, echo, wants_response, &mut self.shared);
             }
-            MembershipMessage::Probe { fingerprint } => self.on_probe(from, fingerprint),
-            MembershipMessage::Digest(digest) => self.on_digest(from, &digest),
-            MembershipMessage::Delta { facts, wants } => self.on_delta(from, &facts, wants),
+            MembershipMessage::Probe { fingerprint } => {
+                exchange::on_probe(from, fingerprint, &mut self.shared)
+            }
+            MembershipMessage::Digest(digest) => {
+                exchange::on_digest(from, &digest, &mut self.shared)
+            }
+            MembershipMessage::Delta { facts, wants } => {
+                exchange::on_delta(from, &facts, wants, &mut self.pushes, &mut self.shared)
+            }
             MembershipMessage::Push { number, facts } => {
-                self.on_push(from, number, &facts);
+                exchange::on_push(from, number, &facts, &mut self.shared);
             }
             MembershipMessage::PushAck { number } => self.pushes.on_ack(from, number),
             MembershipMessage::Register { base, message } => {
-                self.on_register_message(from, base, message);
+                vote::on_register_message(
+                    from,
+                    base,
+                    message,
+                    &mut self.attempts,
+                    &mut self.shared,
+                );
             }
         }
     }
 
     /// Ends every step: runs expired timers, then saves and publishes any changes.
     fn finish_step(&mut self) {
-        self.request_join();
+        self.joiner.request_join(&mut self.shared);
         self.run_timers();
-        self.end_decided_attempt();
-        self.continue_cancellation();
+        self.attempts.end_if_decided(&mut self.pushes, &mut self.shared);
+        cancel::continue_cancellation(&mut self.attempts, &mut self.shared);
         self.continue_conversions();
-        while let Some(message) = self.loopback.pop_front() {
-            self.deliver(self.config.me, message);
-            self.end_decided_attempt();
+        while let Some(message) = self.shared.loopback.pop_front() {
+            self.deliver(self.shared.config.me, message);
+            self.attempts.end_if_decided(&mut self.pushes, &mut self.shared);
         }
-        if self.stopped {
+        if self.shared.stopped {
             return;
         }
-        self.finish_pushes();
-        self.settle_change();
-        self.update_own_fact();
-        self.watch_peers();
-        self.raise_format();
-        self.save_facts();
-        self.publish_view();
+        self.continue_bucket_requests();
+        self.pushes.finish(&mut self.shared);
+        moving::settle_change(&mut self.shared);
+        self.own_fact.update(&self.conversions, &mut self.shared);
+        peers::watch_peers(&mut self.shared);
+        versions::raise_format(&mut self.shared);
+        disk::save_facts(&mut self.shared);
+        self.published.publish(&self.joiner, &mut self.shared);
         self.set_timer();
     }
 
     fn run_timers(&mut self) {
-        if self.stopped {
+        if self.shared.stopped {
             return;
         }
-        self.poll_seeds();
+        self.joiner.poll_seeds(&mut self.shared);
         self.heartbeat_round();
-        self.continue_attempt();
+        self.attempts.advance(&mut self.shared);
     }
 
     fn set_timer(&mut self) {
-        let discovery = self.discovery.as_ref().map(join::Discovery::next_deadline);
-        let attempt = self.attempt.as_ref().map(commit::CommitAttempt::next_deadline);
+        let discovery = self.joiner.next_deadline();
+        let attempt = self.attempts.next_deadline();
         let deadlines = [
             discovery,
             attempt,
             self.pushes.next_deadline(),
-            self.conversions.next_deadline(self.now.instant),
+            self.conversions.next_deadline(self.shared.now.instant),
         ];
         let deadline =
-            deadlines.into_iter().flatten().fold(self.peers.next_heartbeat, Instant::min);
+            deadlines.into_iter().flatten().fold(self.shared.peers.next_heartbeat, Instant::min);
         if self.timer == Some(deadline) {
             return;
         }
         self.timer = Some(deadline);
-        self.out.push(MembershipEffect::SetTimer(deadline));
+        self.shared.out.push(MembershipEffect::SetTimer(deadline));
     }
 
-    /// Sends a message. Messages to this node itself go through the loopback queue.
-    fn send(&mut self, to: NodeId, mut message: MembershipMessage) {
-        if let MembershipMessage::Heartbeat { clock, .. } = &mut message {
-            *clock = Some(self.clocks.sample_for(to, self.system_now));
+    fn on_saved(&mut self, id: SaveId) {
+        let knew_cluster = self.shared.disk.knows_cluster;
+        for (to, message) in self.shared.disk.advance(id) {
+            self.shared.send(to, message);
         }
-        if let MembershipMessage::Delta { facts, .. } | MembershipMessage::Push { facts, .. } =
-            &mut message
-        {
-            // A peer must not see a conversion end without its result.
-            facts.strong_databases = self.facts.facts().strong_databases;
+        if !knew_cluster && self.shared.disk.knows_cluster {
+            self.joiner.announce(&mut self.shared);
         }
-        if to == self.config.me {
-            self.loopback.push_back(message);
-        } else {
-            self.out.push(MembershipEffect::Send { to, message });
-        }
-    }
-
-    /// Sends `facts`. If `wants` is set, the receiver responds with the facts that this digest is missing.
-    fn send_facts(&mut self, to: NodeId, mut facts: Facts, wants: Option<FactsDigest>) {
-        if facts.buckets.len() > MAX_INLINE_BUCKETS {
-            let buckets = Facts {
-                buckets: std::mem::take(&mut facts.buckets),
-                generations: facts.generations.clone(),
-                drop_times: facts.drop_times.clone(),
-                ..Facts::default()
-            };
-            self.send_facts(to, std::mem::replace(&mut facts, buckets), None);
-        }
-        self.send(to, MembershipMessage::Delta { facts: Box::new(facts), wants });
-    }
-
-    /// Sends the fact about `node` to `to`.
-    fn send_fact_about(&mut self, node: NodeId, to: NodeId) {
-        if let Some(fact) = self.facts.facts().nodes.get(&node).cloned() {
-            self.send_facts(to, Facts { nodes: [(node, fact)].into(), ..Facts::default() }, None);
-        }
-    }
-
-    /// Responds to an operator's request.
-    fn reply(&mut self, id: AdminId, result: AdminResult) {
-        self.out.push(MembershipEffect::Reply { id, result });
-    }
-
-    fn ring_as_member(&self) -> Option<&Arc<Ring>> {
-        self.facts.ring().filter(|ring| ring.members.contains_key(&self.config.me))
-    }
-
-    /// A node's peer address, or an empty string if it is unknown.
-    fn address_of(&self, node: NodeId) -> String {
-        let fact = self.facts.facts().nodes.get(&node);
-        fact.map_or_else(String::new, |fact| fact.addresses.peer.clone())
-    }
-
-    /// The name of a node, or its id if the name is unknown.
-    fn name_of(&self, node: NodeId) -> String {
-        if let Some(member) = self.facts.ring().and_then(|ring| ring.members.get(&node)) {
-            return member.name.clone();
-        }
-        self.facts.facts().nodes.get(&node).map_or_else(|| node.to_string(), |f| f.name.clone())
     }
 }
 

@@ -4,41 +4,40 @@
 //! password can always be revoked. Revocations from both sides survive when the split heals
 //! ([`crate::access`]).
 
-use super::Membership;
 use super::admin::AdminUpdate;
+use super::shared::Shared;
+use super::versions;
 use crate::access::{Access, ChangeError};
 use crate::membership::admin::{AdminError, AdminRequest, AdminResponse};
 use crate::membership::facts::Facts;
 
-impl Membership {
-    /// Returns the facts that apply `request`, and the response.
-    pub(super) fn change_access(&self, request: AdminRequest) -> Result<AdminUpdate, AdminError> {
-        self.member_ring()?;
-        let (current, at) = (&self.facts.facts().access, self.mint());
-        if !current.is_enforced() {
-            // A silent member may still run the first build, which would let everybody in.
-            self.require_known_versions()?;
-        }
-        let mut response = AdminResponse::AccessChanged;
-        let access = match request {
-            AdminRequest::ChangeUser(change) => {
-                let delta = current.change_facts(&change, at)?;
-                let mut merged = current.clone();
-                merged.merge(&delta);
-                let user = merged.user(&change.name).cloned();
-                response = AdminResponse::UserChanged(Box::new(
-                    user.ok_or_else(|| ChangeError::Unknown(change.name.clone()))?,
-                ));
-                delta
-            }
-            AdminRequest::RemoveUser(name) => current.removal_facts(&name, at)?,
-            AdminRequest::LimitBucket { bucket, limits } => {
-                Access { limits: [(bucket, (limits, at))].into(), ..Access::default() }
-            }
-            // Another cluster's reset would remove this cluster's users, and so open it to everybody.
-            AdminRequest::MergeAccess(access) => Access { reset_at: None, ..*access },
-            _ => Access { reset_at: Some(at), ..Access::default() },
-        };
-        Ok((Facts { access, ..Facts::default() }, response))
+/// Returns the facts that apply `request`, and the response.
+pub(super) fn change_access(request: AdminRequest, cx: &Shared) -> Result<AdminUpdate, AdminError> {
+    cx.member_ring()?;
+    let (current, at) = (&cx.facts.facts().access, cx.mint());
+    if !current.is_enforced() {
+        // A silent member may still run the first build, which would let everybody in.
+        versions::require_known_versions(cx)?;
     }
+    let mut response = AdminResponse::AccessChanged;
+    let access = match request {
+        AdminRequest::ChangeUser(change) => {
+            let delta = current.change_facts(&change, at)?;
+            let mut merged = current.clone();
+            merged.merge(&delta);
+            let user = merged.user(&change.name).cloned();
+            response = AdminResponse::UserChanged(Box::new(
+                user.ok_or_else(|| ChangeError::Unknown(change.name.clone()))?,
+            ));
+            delta
+        }
+        AdminRequest::RemoveUser(name) => current.removal_facts(&name, at)?,
+        AdminRequest::LimitBucket { bucket, limits } => {
+            Access { limits: [(bucket, (limits, at))].into(), ..Access::default() }
+        }
+        // Another cluster's reset would remove this cluster's users, and so open it to everybody.
+        AdminRequest::MergeAccess(access) => Access { reset_at: None, ..*access },
+        _ => Access { reset_at: Some(at), ..Access::default() },
+    };
+    Ok((Facts { access, ..Facts::default() }, response))
 }

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Membership;
+use super::shared::Shared;
 use super::spread::{NextStep, PushQuorum, PushWaiter};
+use super::{access, cancel, commit, planning, status, versions};
 use crate::bucket::{
     BucketFact, BucketProperties, Choice, Choices, FixedProperties, LastChanges, MutableProperties,
     PropertyGroup,
@@ -49,8 +51,8 @@ impl Membership {
     ) {
         match self.execute(id, request, deadline) {
             Ok(None) => {}
-            Ok(Some(response)) => self.reply(id, Ok(response)),
-            Err(error) => self.reply(id, Err(error)),
+            Ok(Some(response)) => self.shared.reply(id, Ok(response)),
+            Err(error) => self.shared.reply(id, Err(error)),
         }
     }
 
@@ -63,13 +65,20 @@ impl Membership {
     ) -> Result<Option<AdminResponse>, AdminError> {
         let mut quorum = PushQuorum::MajorityOrAllLive;
         let (facts, response) = match request {
-            AdminRequest::Status => return Ok(Some(AdminResponse::Status(self.status()))),
-            AdminRequest::Plan => return self.plan().map(|plan| Some(AdminResponse::Plan(plan))),
-            AdminRequest::Bucket(bucket) => return self.bucket(&bucket).map(Some),
+            AdminRequest::Status => {
+                return Ok(Some(AdminResponse::Status(status::status(&self.joiner, &self.shared))));
+            }
+            AdminRequest::Plan => {
+                return planning::plan(&self.shared).map(|plan| Some(AdminResponse::Plan(plan)));
+            }
+            AdminRequest::Bucket(bucket) => return find_bucket(&bucket, &self.shared).map(Some),
             // After a forced recovery, the removed nodes still have a majority of their old ring.
-            _ if self.expulsion.is_some() => return Err(AdminError::NotMember),
+            _ if self.joiner.is_expelled() => return Err(AdminError::NotMember),
             AdminRequest::Buckets => {
-                return self.list_buckets(id, deadline, NextStep::List).map(|()| None);
+                return self
+                    .pushes
+                    .list_buckets(id, deadline, NextStep::List, &mut self.shared)
+                    .map(|()| None);
             }
             AdminRequest::DropBucket(bucket) => {
                 return self.start_drop(id, bucket, deadline).map(|()| None);
@@ -88,15 +97,15 @@ impl Membership {
                 return self.recover(id, Some(&nodes), deadline).map(|()| None);
             }
             AdminRequest::Stage { node, change: StagedChange::RemoveDead }
-                if self.facts.facts().is_leaving(node) =>
+                if self.shared.facts.facts().is_leaving(node) =>
             {
                 // The node is already off the ring, so the only thing left is to stop waiting for it.
                 let dead = [node].into();
-                self.check_give_up(&dead, &BTreeSet::new())?;
+                commit::check_give_up(&dead, &BTreeSet::new(), &self.shared)?;
                 self.declare_dead(id, dead, deadline);
                 return Ok(None);
             }
-            AdminRequest::GiveUp(node) if self.facts.facts().is_leaving(node) => {
+            AdminRequest::GiveUp(node) if self.shared.facts.facts().is_leaving(node) => {
                 self.declare_dead(id, [node].into(), deadline);
                 return Ok(None);
             }
@@ -105,8 +114,8 @@ impl Membership {
             | AdminRequest::ResetAccess
             | AdminRequest::MergeAccess(_)
             | AdminRequest::LimitBucket { .. } => {
-                let (facts, response) = self.change_access(request)?;
-                self.push_best_effort(id, facts, response, deadline);
+                let (facts, response) = access::change_access(request, &self.shared)?;
+                self.pushes.push_best_effort(id, facts, response, deadline, &mut self.shared);
                 return Ok(None);
             }
             AdminRequest::ConfirmNoUsers => {
@@ -114,22 +123,28 @@ impl Membership {
                 (Facts::default(), AdminResponse::NoUsers)
             }
             // Many clients may request this concurrently. One push is enough.
-            AdminRequest::EnableTypes if self.facts.facts().uses_types => {
+            AdminRequest::EnableTypes if self.shared.facts.facts().uses_types => {
                 return Ok(Some(AdminResponse::TypesEnabled));
             }
             AdminRequest::EnableTypes => {
-                self.member_ring()?;
+                self.shared.member_ring()?;
                 let facts = Facts { uses_types: true, ..Facts::default() };
-                self.push_best_effort(id, facts, AdminResponse::TypesEnabled, deadline);
+                self.pushes.push_best_effort(
+                    id,
+                    facts,
+                    AdminResponse::TypesEnabled,
+                    deadline,
+                    &mut self.shared,
+                );
                 return Ok(None);
             }
-            AdminRequest::GiveUp(node) => self.stage(node, StagedChange::RemoveDead)?,
-            AdminRequest::Stage { node, change } => self.stage(node, change)?,
-            AdminRequest::Cancel(version) => self.cancel(version)?,
-            AdminRequest::Discard => self.discard()?,
+            AdminRequest::GiveUp(node) => stage(node, StagedChange::RemoveDead, &self.shared)?,
+            AdminRequest::Stage { node, change } => stage(node, change, &self.shared)?,
+            AdminRequest::Cancel(version) => cancel::cancel(version, &self.shared)?,
+            AdminRequest::Discard => discard(&self.shared)?,
             AdminRequest::SetBucket { bucket, n, conflicts, mutable, groups } => {
                 let request = BucketRequest { bucket, n, conflicts, mutable, groups };
-                self.require_majority(self.member_ring()?)?;
+                self.shared.require_majority(self.shared.member_ring()?)?;
                 if n.is_some() || conflicts.is_some() {
                     self.start_choice(id, request, deadline)?;
                 } else {
@@ -138,64 +153,25 @@ impl Membership {
                 return Ok(None);
             }
         };
-        let deadline = deadline.at().min(self.now.instant.after(PUSH_TIMEOUT));
+        let deadline = deadline.at().min(self.shared.now.instant.after(PUSH_TIMEOUT));
         let waiter = PushWaiter { requester: id, response, quorum, deadline };
-        self.push(facts, waiter);
+        self.pushes.push(facts, waiter, &mut self.shared);
         Ok(None)
     }
 
-    pub(super) fn member_ring(&self) -> Result<&Ring, AdminError> {
-        self.ring_as_member().map(AsRef::as_ref).ok_or(AdminError::NotMember)
-    }
-
-    fn stage(&self, node: NodeId, change: StagedChange) -> Result<AdminUpdate, AdminError> {
-        self.member_ring()?;
-        if let Some(reason) = staging::validation_error(self.facts.facts(), node, &change) {
-            return Err(AdminError::InvalidChange(reason));
+    /// Continues the requests whose queries have finished.
+    pub(super) fn continue_bucket_requests(&mut self) {
+        // A request may start another query, which a sole member finishes at once.
+        while let Some((query, answered)) = self.pushes.take_finished_query(&mut self.shared) {
+            let requester = query.requester;
+            match query.next_step {
+                NextStep::List => self.reply_with_buckets(requester, &answered),
+                NextStep::Drop(bucket, deadline) => {
+                    self.drop_bucket(requester, bucket, &answered, deadline);
+                }
+                NextStep::Choose(choice) => self.continue_choice(requester, *choice, answered),
+            }
         }
-        if matches!(change, StagedChange::RenameRegion(..)) {
-            self.require_regions()?;
-        }
-        let key = (node, change.slot());
-        let fact = StagedFact { at: self.mint(), change: Some(change) };
-        let facts = Facts { staged: [(key, fact)].into(), ..Facts::default() };
-        Ok((facts, AdminResponse::Staged))
-    }
-
-    fn discard(&self) -> Result<AdminUpdate, AdminError> {
-        self.member_ring()?;
-        let facts = staging::discard_all(self.facts.facts(), self.mint());
-        Ok((facts, AdminResponse::Discarded))
-    }
-
-    fn bucket(&self, bucket: &BucketName) -> Result<AdminResponse, AdminError> {
-        let ring = self.member_ring()?;
-        let fact = self.facts.facts().buckets.get(bucket).copied();
-        let defaults = || BucketProperties::defaults(bucket, ring.replicas);
-        let properties = fact.as_ref().map_or_else(defaults, |fact| fact.properties(ring));
-        Ok(AdminResponse::Bucket { properties, fact })
-    }
-
-    /// Registers buckets that were created implicitly by their first writes, with default properties. Their
-    /// data already exists, so no limit applies here.
-    pub(super) fn add_buckets(&mut self, mut buckets: BTreeSet<(BucketName, Generation)>) {
-        let Some(ring) = self.ring_as_member().cloned() else { return };
-        let facts = self.facts.facts();
-        buckets.retain(|(bucket, generation)| {
-            !facts.buckets.contains_key(bucket) && *generation == facts.generation(bucket)
-        });
-        if buckets.is_empty() {
-            return;
-        }
-        let created_at = self.mint();
-        // Use the lowest stamp, so that an operator's concurrent change on another node wins over these
-        // defaults.
-        let last_changes = LastChanges::all((Stamp::default(), created_at.1));
-        let fact = |(bucket, _): (BucketName, _)| {
-            let properties = BucketProperties::defaults(&bucket, ring.replicas);
-            (bucket, BucketFact::new(properties, &ring, created_at, last_changes))
-        };
-        self.merge_facts(&facts.for_buckets(buckets.into_iter().map(fact).collect()));
     }
 
     /// Applies a request, and responds once a majority has saved the result. Its `n` and `conflicts` count as
@@ -206,69 +182,124 @@ impl Membership {
         request: &BucketRequest,
         deadline: Deadline,
     ) -> Result<(), AdminError> {
-        let mut fact = self.changed_bucket(request)?;
-        let at = self.mint();
+        let mut fact = changed_bucket(request, &self.shared)?;
+        let at = self.shared.mint();
         fact.choices.merge(&Choices {
             n: request.n.map(|_| Choice { at, value: fact.fixed.n }),
             conflicts: request.conflicts.map(|value| Choice { at, value }),
         });
-        let now = self.now.instant;
+        let now = self.shared.now.instant;
         let waiter = PushWaiter {
             requester,
-            response: AdminResponse::BucketSet(fact.properties(self.member_ring()?)),
+            response: AdminResponse::BucketSet(fact.properties(self.shared.member_ring()?)),
             quorum: PushQuorum::Majority { all_live_until: now.after(SLOW_MEMBER_TIMEOUT) },
             deadline: deadline.at().min(now.after(PUSH_TIMEOUT)),
         };
-        self.push(self.bucket_facts(&request.bucket, &fact), waiter);
+        self.pushes.push(
+            bucket_facts(&request.bucket, &fact, &self.shared),
+            waiter,
+            &mut self.shared,
+        );
         Ok(())
     }
 
-    pub(super) fn bucket_facts(&self, bucket: &BucketName, fact: &BucketFact) -> Facts {
-        self.facts.facts().for_buckets([(bucket.clone(), *fact)].into())
-    }
-
-    /// Checks a request, and returns the bucket as the request would leave it.
-    pub(super) fn changed_bucket(&self, request: &BucketRequest) -> Result<BucketFact, AdminError> {
-        let ring = self.member_ring()?;
-        check_strong(request)?;
-        let at = self.mint();
-        let mut fact = if let Some(fact) = self.facts.facts().buckets.get(&request.bucket).copied()
-        {
-            check_unchanged(request, fact.properties(ring).fixed)?;
-            fact
-        } else {
-            let properties = BucketProperties {
-                fixed: fixed_properties(request, ring)?,
-                mutable: request.mutable,
-            };
-            // This node may have missed the bucket's creation, so its defaults must lose to any setting.
-            BucketFact::new(properties, ring, at, LastChanges::all((Stamp::default(), at.1)))
+    fn reply_with_buckets(&mut self, requester: AdminId, answered: &BTreeSet<NodeId>) {
+        let facts = self.shared.facts.facts();
+        let buckets = facts
+            .buckets
+            .iter()
+            .filter_map(|(name, fact)| Some((name.clone(), fact.properties(facts.ring.as_ref()?))));
+        let response = AdminResponse::Buckets {
+            buckets: buckets.collect(),
+            unreachable: self.shared.missing_members(answered),
         };
-        request.groups.iter().for_each(|&group| fact.set_group(group, &request.mutable, at));
-        let properties = fact.properties(ring);
-        check_mutable(properties.fixed, &properties.mutable)?;
-        if let Some(level) = request.mutable.quorum.region_confirms {
-            let regions = ring.regions.len() as u8;
-            resolve_region_confirms(level, regions, regions)
-                .map_err(|error| AdminError::InvalidBucket(error.to_string()))?;
-            if !ring.uses_regions() {
-                self.require_regions()?;
-            }
-        }
-        Ok(fact)
+        self.shared.reply(requester, Ok(response));
     }
+}
 
-    /// Fails unless a majority is reachable. Without this check, both sides of a split could create the same
-    /// bucket with different properties, and one side could lose values when they merge.
-    pub(super) fn require_majority(&self, ring: &Ring) -> Result<(), AdminError> {
-        let is_down = |node: &&NodeId| self.peers.suspected.contains_key(node);
-        let down: Vec<String> =
-            ring.members.keys().filter(is_down).map(|&node| self.name_of(node)).collect();
-        if ring.members.len() - down.len() >= ring.majority() {
-            return Ok(());
-        }
-        Err(AdminError::NoMajority { names: down })
+fn stage(node: NodeId, change: StagedChange, cx: &Shared) -> Result<AdminUpdate, AdminError> {
+    cx.member_ring()?;
+    if let Some(reason) = staging::validation_error(cx.facts.facts(), node, &change) {
+        return Err(AdminError::InvalidChange(reason));
     }
+    if matches!(change, StagedChange::RenameRegion(..)) {
+        versions::require_regions(cx)?;
+    }
+    let key = (node, change.slot());
+    let fact = StagedFact { at: cx.mint(), change: Some(change) };
+    let facts = Facts { staged: [(key, fact)].into(), ..Facts::default() };
+    Ok((facts, AdminResponse::Staged))
+}
+
+fn discard(cx: &Shared) -> Result<AdminUpdate, AdminError> {
+    cx.member_ring()?;
+    let facts = staging::discard_all(cx.facts.facts(), cx.mint());
+    Ok((facts, AdminResponse::Discarded))
+}
+
+fn find_bucket(bucket: &BucketName, cx: &Shared) -> Result<AdminResponse, AdminError> {
+    let ring = cx.member_ring()?;
+    let fact = cx.facts.facts().buckets.get(bucket).copied();
+    let defaults = || BucketProperties::defaults(bucket, ring.replicas);
+    let properties = fact.as_ref().map_or_else(defaults, |fact| fact.properties(ring));
+    Ok(AdminResponse::Bucket { properties, fact })
+}
+
+/// Registers buckets that were created implicitly by their first writes, with default properties. Their
+/// data already exists, so no limit applies here.
+pub(super) fn add_buckets(mut buckets: BTreeSet<(BucketName, Generation)>, cx: &mut Shared) {
+    let Some(ring) = cx.ring_as_member().cloned() else { return };
+    let facts = cx.facts.facts();
+    buckets.retain(|(bucket, generation)| {
+        !facts.buckets.contains_key(bucket) && *generation == facts.generation(bucket)
+    });
+    if buckets.is_empty() {
+        return;
+    }
+    let created_at = cx.mint();
+    // Use the lowest stamp, so that an operator's concurrent change on another node wins over these
+    // defaults.
+    let last_changes = LastChanges::all((Stamp::default(), created_at.1));
+    let fact = |(bucket, _): (BucketName, _)| {
+        let properties = BucketProperties::defaults(&bucket, ring.replicas);
+        (bucket, BucketFact::new(properties, &ring, created_at, last_changes))
+    };
+    cx.merge_facts(&facts.for_buckets(buckets.into_iter().map(fact).collect()));
+}
+
+pub(super) fn bucket_facts(bucket: &BucketName, fact: &BucketFact, cx: &Shared) -> Facts {
+    cx.facts.facts().for_buckets([(bucket.clone(), *fact)].into())
+}
+
+/// Checks a request, and returns the bucket as the request would leave it.
+pub(super) fn changed_bucket(
+    request: &BucketRequest,
+    cx: &Shared,
+) -> Result<BucketFact, AdminError> {
+    let ring = cx.member_ring()?;
+    check_strong(request)?;
+    let at = cx.mint();
+    let mut fact = if let Some(fact) = cx.facts.facts().buckets.get(&request.bucket).copied() {
+        check_unchanged(request, fact.properties(ring).fixed)?;
+        fact
+    } else {
+        let properties =
+            BucketProperties { fixed: fixed_properties(request, ring)?, mutable: request.mutable };
+        // This node may have missed the bucket's creation, so its defaults must lose to any setting.
+        BucketFact::new(properties, ring, at, LastChanges::all((Stamp::default(), at.1)))
+    };
+    request.groups.iter().for_each(|&group| fact.set_group(group, &request.mutable, at));
+    let properties = fact.properties(ring);
+    check_mutable(properties.fixed, &properties.mutable)?;
+    if let Some(level) = request.mutable.quorum.region_confirms {
+        let regions = ring.regions.len() as u8;
+        resolve_region_confirms(level, regions, regions)
+            .map_err(|error| AdminError::InvalidBucket(error.to_string()))?;
+        if !ring.uses_regions() {
+            versions::require_regions(cx)?;
+        }
+    }
+    Ok(fact)
 }
 
 /// Fails if the request would change the fixed properties of an existing bucket.

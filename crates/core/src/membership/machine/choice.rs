@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Membership;
+use super::admin;
 use super::admin::{BucketRequest, PUSH_TIMEOUT};
 use super::spread::{BucketQuery, NextStep};
 use crate::bucket::MutableProperties;
@@ -42,10 +43,10 @@ impl Membership {
         request: BucketRequest,
         deadline: Deadline,
     ) -> Result<(), AdminError> {
-        self.changed_bucket(&request)?;
-        let members = self.member_ring()?.members.keys().copied().collect();
+        admin::changed_bucket(&request, &self.shared)?;
+        let members = self.shared.member_ring()?.members.keys().copied().collect();
         let choice = PendingChoice { request, deadline, pushed: None };
-        if self.facts.facts().buckets.contains_key(&choice.request.bucket) {
+        if self.shared.facts.facts().buckets.contains_key(&choice.request.bucket) {
             return self.confirm_choice(requester, choice, members);
         }
         self.ask_members(requester, choice, Facts::default(), members);
@@ -60,7 +61,7 @@ impl Membership {
         answered: BTreeSet<NodeId>,
     ) {
         if let Err(error) = self.try_continue_choice(requester, choice, answered) {
-            self.reply(requester, Err(error));
+            self.shared.reply(requester, Err(error));
         }
     }
 
@@ -71,22 +72,22 @@ impl Membership {
         answered: BTreeSet<NodeId>,
     ) -> Result<(), AdminError> {
         let bucket = &choice.request.bucket;
-        let fact = self.changed_bucket(&choice.request)?;
+        let fact = admin::changed_bucket(&choice.request, &self.shared)?;
         // After a drop, the answers say nothing about the bucket that would be created now.
-        let is_pushed = choice.pushed == Some(self.facts.facts().generation(bucket));
-        if self.is_majority(&answered) {
+        let is_pushed = choice.pushed == Some(self.shared.facts.facts().generation(bucket));
+        if self.shared.is_majority(&answered) {
             return if is_pushed {
                 self.set_bucket(requester, &choice.request, choice.deadline)
             } else {
                 self.confirm_choice(requester, choice, answered)
             };
         }
-        let names = self.missing_members(&answered);
+        let names = self.shared.missing_members(&answered);
         if !is_pushed {
             return Err(AdminError::NoMajority { names });
         }
         // The bucket spreads anyway, and must not lack the other properties: an import would take it as it is.
-        self.merge_facts(&self.bucket_facts(bucket, &fact));
+        self.shared.merge_facts(&admin::bucket_facts(bucket, &fact, &self.shared));
         Err(AdminError::Unreachable { names })
     }
 
@@ -103,8 +104,12 @@ impl Membership {
             groups: Vec::new(),
             ..choice.request
         };
-        let facts = self.bucket_facts(&creation.bucket, &self.changed_bucket(&creation)?);
-        self.merge_facts(&facts);
+        let facts = admin::bucket_facts(
+            &creation.bucket,
+            &admin::changed_bucket(&creation, &self.shared)?,
+            &self.shared,
+        );
+        self.shared.merge_facts(&facts);
         choice.pushed = Some(facts.generation(&creation.bucket));
         self.ask_members(requester, choice, facts, awaited);
         Ok(())
@@ -117,16 +122,19 @@ impl Membership {
         facts: Facts,
         awaited: BTreeSet<NodeId>,
     ) {
-        let now = self.now.instant;
+        let now = self.shared.now.instant;
         let deadline = choice.deadline.at();
-        self.query_buckets(BucketQuery {
-            requester,
-            next_step: NextStep::Choose(Box::new(choice)),
-            facts,
-            awaited,
-            // A silent member must leave time for the later steps.
-            awaits_until: now.after(ANSWER_TIMEOUT.min(deadline.since(now) / 2)),
-            majority_until: Some(deadline.min(now.after(PUSH_TIMEOUT))),
-        });
+        self.pushes.query_buckets(
+            BucketQuery {
+                requester,
+                next_step: NextStep::Choose(Box::new(choice)),
+                facts,
+                awaited,
+                // A silent member must leave time for the later steps.
+                awaits_until: now.after(ANSWER_TIMEOUT.min(deadline.since(now) / 2)),
+                majority_until: Some(deadline.min(now.after(PUSH_TIMEOUT))),
+            },
+            &mut self.shared,
+        );
     }
 }

@@ -18,6 +18,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Membership;
+use super::shared::Shared;
+use super::spread::Pushes;
+use super::{moving, planning, versions};
 use crate::identity::NodeId;
 use crate::membership::MembershipMessage;
 use crate::membership::admin::{AdminError, AdminId, AdminResponse, PlanDigest};
@@ -33,17 +36,17 @@ const MAX_BACKOFF: Duration = Duration::from_secs(8);
 
 #[derive(Debug)]
 pub(super) struct Requester {
-    pub(super) id: AdminId,
+    id: AdminId,
     deadline: Deadline,
     proposed_ring: Arc<Ring>,
 }
 
 /// An attempt to choose the ring that follows `base`.
 #[derive(Debug)]
-pub(super) struct CommitAttempt {
+struct CommitAttempt {
     base: Arc<Ring>,
     proposed: Arc<Ring>,
-    pub(super) requester: Option<Requester>,
+    requester: Option<Requester>,
     /// Proposes a ring, or adopts one that the register has already accepted.
     proposer: Proposer,
     voters: BTreeSet<NodeId>,
@@ -54,11 +57,10 @@ pub(super) struct CommitAttempt {
     next_round: Instant,
 }
 
-impl CommitAttempt {
-    pub(super) fn next_deadline(&self) -> Instant {
-        let deadline = self.requester.as_ref().map(|requester| requester.deadline.at());
-        deadline.map_or(self.next_round, |deadline| deadline.min(self.next_round))
-    }
+/// The attempt in progress, if there is one.
+#[derive(Debug, Default)]
+pub(super) struct Attempts {
+    current: Option<CommitAttempt>,
 }
 
 impl Membership {
@@ -72,7 +74,7 @@ impl Membership {
         accepted_losses: &BTreeSet<String>,
         deadline: Deadline,
     ) -> Result<(), AdminError> {
-        let plan = self.plan()?;
+        let plan = planning::plan(&self.shared)?;
         if plan.changes.is_empty() {
             return Err(AdminError::NothingStaged);
         }
@@ -80,25 +82,20 @@ impl Membership {
         if plan.version() != version || has_changed {
             return Err(AdminError::StaleVersion { requested: version, current: Box::new(plan) });
         }
-        self.check_joiner_versions(&plan)?;
-        if plan.ring.uses_regions() && !self.member_ring()?.uses_regions() {
-            self.require_regions()?;
+        versions::check_joiner_versions(
+            &plan,
+            self.published.common_format(&self.shared),
+            &self.shared,
+        )?;
+        if plan.ring.uses_regions() && !self.shared.member_ring()?.uses_regions() {
+            versions::require_regions(&self.shared)?;
         }
-        if self.is_change_in_progress() {
+        if moving::is_change_in_progress(&self.shared) {
             return self.commit_while_moving(id, &plan, accepted_losses, deadline);
         }
-        self.check_data_loss(&plan.give_up, &plan.warnings, accepted_losses)?;
+        check_data_loss(&plan.give_up, &plan.warnings, accepted_losses, &self.shared)?;
         let requester = Requester { id, deadline, proposed_ring: Arc::new(plan.ring) };
-        let Some(attempt) = &mut self.attempt else {
-            self.start_attempt(Arc::clone(&requester.proposed_ring), Some(requester));
-            return Ok(());
-        };
-        if attempt.requester.is_some() {
-            return Err(AdminError::Busy);
-        }
-        // The earlier attempt must be decided first. The operator gets its result.
-        attempt.requester = Some(requester);
-        Ok(())
+        self.attempts.propose_for(requester, &mut self.shared)
     }
 
     /// Handles a commit while a change is in progress: stops waiting for the nodes that the plan declares
@@ -111,43 +108,15 @@ impl Membership {
         deadline: Deadline,
     ) -> Result<(), AdminError> {
         let removals = plan.changes.iter().filter(|c| c.change == StagedChange::RemoveDead);
-        let known_dead = self.facts.facts().dead();
+        let known_dead = self.shared.facts.facts().dead();
         let dead: BTreeSet<NodeId> =
             removals.map(|change| change.node).filter(|node| !known_dead.contains(node)).collect();
         if dead.is_empty() {
-            return Err(self.in_progress_error());
+            return Err(in_progress_error(&self.shared));
         }
-        self.check_give_up(&dead, accepted_losses)?;
+        check_give_up(&dead, accepted_losses, &self.shared)?;
         self.declare_dead(id, dead, deadline);
         Ok(())
-    }
-
-    /// Fails if giving up these nodes would lose data without the operator's consent.
-    pub(super) fn check_give_up(
-        &self,
-        dead: &BTreeSet<NodeId>,
-        accepted_losses: &BTreeSet<String>,
-    ) -> Result<(), AdminError> {
-        let (give_up, dangers) = self.assess_data_loss(dead);
-        self.check_data_loss(&give_up, &dangers, accepted_losses)
-    }
-
-    fn check_data_loss(
-        &self,
-        give_up: &BTreeSet<NodeId>,
-        dangers: &[String],
-        accepted_losses: &BTreeSet<String>,
-    ) -> Result<(), AdminError> {
-        let is_accepted = |node: &NodeId| {
-            accepted_losses.contains(&self.name_of(*node))
-                || accepted_losses.contains(&node.to_string())
-        };
-        if give_up.iter().all(is_accepted) {
-            return Ok(());
-        }
-        let dangers = dangers.iter().filter(|text| text.starts_with("DANGER")).cloned().collect();
-        let names = give_up.iter().map(|&node| self.name_of(node)).collect();
-        Err(AdminError::Danger { dangers, names })
     }
 
     /// Notifies all members that these nodes are dead. This is irreversible, and takes effect even without a
@@ -158,41 +127,76 @@ impl Membership {
         dead: BTreeSet<NodeId>,
         deadline: Deadline,
     ) {
-        let names = dead.iter().map(|&node| self.name_of(node)).collect();
+        let names = dead.iter().map(|&node| self.shared.name_of(node)).collect();
         let change = ChangeFacts { dead, ..ChangeFacts::default() };
         let facts = Facts { change, ..Facts::default() };
-        self.push_best_effort(requester, facts, AdminResponse::DeclaredDead { names }, deadline);
+        self.pushes.push_best_effort(
+            requester,
+            facts,
+            AdminResponse::DeclaredDead { names },
+            deadline,
+            &mut self.shared,
+        );
+    }
+}
+
+impl Attempts {
+    pub(super) const fn is_running(&self) -> bool {
+        self.current.is_some()
     }
 
-    /// The error for a request that must wait for the change in progress.
-    pub(super) fn in_progress_error(&self) -> AdminError {
-        let version = self.facts.ring().map_or(RingVersion::NONE, |ring| ring.version);
-        let names = self.blocking_nodes().into_iter().map(|node| self.name_of(node)).collect();
-        AdminError::ChangeInProgress { version, partitions_left: self.partitions_left(), names }
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let attempt = self.current.as_ref()?;
+        let deadline = attempt.requester.as_ref().map(|requester| requester.deadline.at());
+        Some(deadline.map_or(attempt.next_round, |deadline| deadline.min(attempt.next_round)))
+    }
+
+    /// Ends the attempt. Returns the request that was waiting for it.
+    pub(super) fn abandon(&mut self) -> Option<AdminId> {
+        Some(self.current.take()?.requester?.id)
+    }
+
+    /// Proposes an operator's ring.
+    fn propose_for(&mut self, requester: Requester, cx: &mut Shared) -> Result<(), AdminError> {
+        let Some(attempt) = &mut self.current else {
+            self.start(Arc::clone(&requester.proposed_ring), Some(requester), cx);
+            return Ok(());
+        };
+        if attempt.requester.is_some() {
+            return Err(AdminError::Busy);
+        }
+        // The earlier attempt must be decided first. The operator gets its result.
+        attempt.requester = Some(requester);
+        Ok(())
     }
 
     /// Proposes the ring that cancels the change in progress. Withdraws an earlier proposal that further deaths
     /// have outdated, unless it may already be chosen.
-    pub(super) fn propose_cancellation(&mut self, ring: Option<Arc<Ring>>) {
-        self.attempt.take_if(|attempt| {
+    pub(super) fn propose_cancellation(&mut self, ring: Option<Arc<Ring>>, cx: &mut Shared) {
+        self.current.take_if(|attempt| {
             attempt.proposed.cancellation.is_some()
                 && !attempt.is_accepting
                 && Some(&attempt.proposed) != ring.as_ref()
                 && attempt.requester.is_none()
         });
-        if let Some(ring) = ring.filter(|_| self.attempt.is_none()) {
-            self.start_attempt(ring, None);
+        if let Some(ring) = ring.filter(|_| self.current.is_none()) {
+            self.start(ring, None, cx);
         }
     }
 
-    pub(super) fn start_attempt(&mut self, proposed: Arc<Ring>, requester: Option<Requester>) {
-        let base = Arc::clone(self.facts.ring().expect("the plan was made from a ring"));
+    pub(super) fn start(
+        &mut self,
+        proposed: Arc<Ring>,
+        requester: Option<Requester>,
+        cx: &mut Shared,
+    ) {
+        let base = Arc::clone(cx.facts.ring().expect("the plan was made from a ring"));
         assert_eq!(proposed.version, base.version.next());
-        let highest_round = self.acceptor.votes().promised.round;
+        let highest_round = cx.acceptor.votes().promised.round;
         let mut proposer =
-            Proposer::new(self.config.me, Arc::clone(&base), Arc::clone(&proposed), highest_round);
+            Proposer::new(cx.config.me, Arc::clone(&base), Arc::clone(&proposed), highest_round);
         let step = proposer.start();
-        self.attempt = Some(CommitAttempt {
+        self.current = Some(CommitAttempt {
             base,
             proposed,
             requester,
@@ -200,121 +204,167 @@ impl Membership {
             voters: BTreeSet::new(),
             is_accepting: false,
             backoff: INITIAL_BACKOFF,
-            next_round: self.now.instant,
+            next_round: cx.now.instant,
         });
-        self.schedule_next_round();
-        self.apply_proposer_step(step);
+        self.schedule_next_round(cx);
+        self.apply_proposer_step(step, cx);
     }
 
     /// Times out the current attempt, or starts its next round when due.
-    pub(super) fn continue_attempt(&mut self) {
-        let now = self.now.instant;
-        let Some(attempt) = &self.attempt else { return };
+    pub(super) fn advance(&mut self, cx: &mut Shared) {
+        let now = cx.now.instant;
+        let Some(attempt) = &self.current else { return };
         if attempt.requester.as_ref().is_some_and(|requester| requester.deadline.is_expired(now)) {
-            self.time_out_attempt();
+            self.time_out(cx);
         }
-        let Some(attempt) = &mut self.attempt else { return };
+        let Some(attempt) = &mut self.current else { return };
         if now < attempt.next_round {
             return;
         }
         let step = attempt.proposer.start();
         attempt.backoff = (attempt.backoff * 2).min(MAX_BACKOFF);
-        self.schedule_next_round();
-        self.apply_proposer_step(step);
+        self.schedule_next_round(cx);
+        self.apply_proposer_step(step, cx);
     }
 
     /// Schedules the next round after the backoff plus up to 100 % jitter, so that two proposers don't
     /// preempt each other forever.
-    fn schedule_next_round(&mut self) {
-        let attempt = self.attempt.as_mut().expect("an attempt is in progress");
+    fn schedule_next_round(&mut self, cx: &mut Shared) {
+        let attempt = self.current.as_mut().expect("an attempt is in progress");
         let max_jitter_ms =
             u32::try_from(attempt.backoff.as_millis()).expect("the backoff is capped");
-        let jitter = Duration::from_millis(u64::from(self.random.below(max_jitter_ms)));
-        attempt.next_round = self.now.instant.after(attempt.backoff + jitter);
+        let jitter = Duration::from_millis(u64::from(cx.random.below(max_jitter_ms)));
+        attempt.next_round = cx.now.instant.after(attempt.backoff + jitter);
     }
 
     /// Handles a member's vote on this node's proposal.
-    pub(super) fn count_vote(&mut self, from: NodeId, base: RingVersion, message: RegisterMessage) {
-        let Some(attempt) = &mut self.attempt else { return };
+    pub(super) fn count_vote(
+        &mut self,
+        from: NodeId,
+        base: RingVersion,
+        message: RegisterMessage,
+        cx: &mut Shared,
+    ) {
+        let Some(attempt) = &mut self.current else { return };
         if attempt.base.version != base {
             return;
         }
         attempt.voters.insert(from);
         let step = attempt.proposer.on_message(from, message);
-        self.apply_proposer_step(step);
+        self.apply_proposer_step(step, cx);
     }
 
-    fn apply_proposer_step(&mut self, step: ProposerStep) {
+    fn apply_proposer_step(&mut self, step: ProposerStep, cx: &mut Shared) {
         match step {
             ProposerStep::Wait => {}
-            ProposerStep::Broadcast(message) => self.broadcast_proposal(&message),
-            ProposerStep::Retry => self.schedule_next_round(),
+            ProposerStep::Broadcast(message) => self.broadcast_proposal(&message, cx),
+            ProposerStep::Retry => self.schedule_next_round(cx),
             // Just adopt the ring. `end_decided_attempt` ends the attempt once a newer ring is known from any
             // source.
             ProposerStep::Chosen(ring) => {
-                self.merge_facts(&Facts { ring: Some(ring), ..Facts::default() });
+                cx.merge_facts(&Facts { ring: Some(ring), ..Facts::default() });
             }
         }
     }
 
-    fn broadcast_proposal(&mut self, message: &RegisterMessage) {
-        let attempt = self.attempt.as_mut().expect("an attempt is in progress");
+    fn broadcast_proposal(&mut self, message: &RegisterMessage, cx: &mut Shared) {
+        let attempt = self.current.as_mut().expect("an attempt is in progress");
         if matches!(message, RegisterMessage::Accept { .. }) {
             attempt.is_accepting = true;
         }
         let base = attempt.base.version;
         let members: Vec<NodeId> = attempt.base.members.keys().copied().collect();
-        self.schedule_next_round();
+        self.schedule_next_round(cx);
         for to in members {
             let message = message.clone();
-            self.send(to, MembershipMessage::Register { base, message });
+            cx.send(to, MembershipMessage::Register { base, message });
         }
     }
 
     /// Reports the unresponsive members to the operator. Ends the attempt, unless its ring may already have
     /// been chosen.
-    fn time_out_attempt(&mut self) {
-        let attempt = self.attempt.as_mut().expect("an attempt is in progress");
+    fn time_out(&mut self, cx: &mut Shared) {
+        let attempt = self.current.as_mut().expect("an attempt is in progress");
         let unresponsive =
             attempt.base.members.keys().filter(|node| !attempt.voters.contains(node));
         let unresponsive: Vec<NodeId> = unresponsive.copied().collect();
         let (is_accepting, requester) = (attempt.is_accepting, attempt.requester.take());
         if !is_accepting {
-            self.attempt = None;
+            self.current = None;
         }
         let requester = requester.expect("only a requester has a deadline");
         let mut names: Vec<String> =
-            unresponsive.into_iter().map(|node| self.name_of(node)).collect();
+            unresponsive.into_iter().map(|node| cx.name_of(node)).collect();
         if names.is_empty() {
             names.push("a majority of the members".to_owned());
         }
-        self.reply(requester.id, Err(AdminError::Unreachable { names }));
+        cx.reply(requester.id, Err(AdminError::Unreachable { names }));
     }
 
     /// Ends the current attempt if a newer ring is known.
-    pub(super) fn end_decided_attempt(&mut self) {
-        let Some(ring) = self.facts.ring().cloned() else { return };
-        let Some(attempt) = self.attempt.take_if(|attempt| attempt.base.version < ring.version)
+    pub(super) fn end_if_decided(&mut self, pushes: &mut Pushes, cx: &mut Shared) {
+        let Some(ring) = cx.facts.ring().cloned() else { return };
+        let Some(attempt) = self.current.take_if(|attempt| attempt.base.version < ring.version)
         else {
             return;
         };
-        self.finish_attempt(attempt, &ring);
+        self.finish(attempt, &ring, pushes, cx);
     }
 
-    fn finish_attempt(&mut self, attempt: CommitAttempt, ring: &Arc<Ring>) {
-        let Some(requester) = attempt.requester else { return self.broadcast_ring(ring) };
+    fn finish(
+        &mut self,
+        attempt: CommitAttempt,
+        ring: &Arc<Ring>,
+        pushes: &mut Pushes,
+        cx: &mut Shared,
+    ) {
+        let Some(requester) = attempt.requester else { return broadcast_ring(ring, cx) };
         if *requester.proposed_ring != **ring {
             let chosen = requester.proposed_ring.version;
-            self.reply(requester.id, Err(AdminError::Superseded { chosen }));
-            return self.broadcast_ring(ring);
+            cx.reply(requester.id, Err(AdminError::Superseded { chosen }));
+            return broadcast_ring(ring, cx);
         }
-        self.push_ring(requester.id, Arc::clone(ring), requester.deadline);
+        pushes.push_ring(requester.id, Arc::clone(ring), requester.deadline, cx);
     }
+}
 
-    fn broadcast_ring(&mut self, ring: &Arc<Ring>) {
-        let me = self.config.me;
-        for &member in ring.members.keys().filter(|member| **member != me) {
-            self.send_ring(member);
-        }
+/// Fails if giving up these nodes would lose data without the operator's consent.
+pub(super) fn check_give_up(
+    dead: &BTreeSet<NodeId>,
+    accepted_losses: &BTreeSet<String>,
+    cx: &Shared,
+) -> Result<(), AdminError> {
+    let (give_up, dangers) = planning::assess_data_loss(dead, cx);
+    check_data_loss(&give_up, &dangers, accepted_losses, cx)
+}
+
+fn check_data_loss(
+    give_up: &BTreeSet<NodeId>,
+    dangers: &[String],
+    accepted_losses: &BTreeSet<String>,
+    cx: &Shared,
+) -> Result<(), AdminError> {
+    let is_accepted = |node: &NodeId| {
+        accepted_losses.contains(&cx.name_of(*node)) || accepted_losses.contains(&node.to_string())
+    };
+    if give_up.iter().all(is_accepted) {
+        return Ok(());
+    }
+    let dangers = dangers.iter().filter(|text| text.starts_with("DANGER")).cloned().collect();
+    let names = give_up.iter().map(|&node| cx.name_of(node)).collect();
+    Err(AdminError::Danger { dangers, names })
+}
+
+/// The error for a request that must wait for the change in progress.
+pub(super) fn in_progress_error(cx: &Shared) -> AdminError {
+    let version = cx.facts.ring().map_or(RingVersion::NONE, |ring| ring.version);
+    let names = moving::blocking_nodes(cx).into_iter().map(|node| cx.name_of(node)).collect();
+    AdminError::ChangeInProgress { version, partitions_left: moving::partitions_left(cx), names }
+}
+
+fn broadcast_ring(ring: &Arc<Ring>, cx: &mut Shared) {
+    let me = cx.config.me;
+    for &member in ring.members.keys().filter(|member| **member != me) {
+        cx.send_ring(member);
     }
 }

@@ -14,7 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Membership;
-use crate::feature::Feature;
+use super::shared::Shared;
+use super::{commit, moving, versions};
 use crate::identity::NodeId;
 use crate::lifecycle::{Conversion, ConversionFact, Converting, Databases};
 use crate::membership::admin::{AdminError, AdminId, AdminRequest, AdminResponse};
@@ -74,50 +75,47 @@ impl Membership {
         database: u8,
         deadline: Deadline,
     ) -> Result<Option<AdminResponse>, AdminError> {
-        let ring = self.member_ring()?;
+        let ring = self.shared.member_ring()?;
         if database >= Databases::COUNT {
             let message = format!(
                 "database {database} can't be made strong: name one from 0 to 15. 16 to 31 are always strong"
             );
             return Err(AdminError::InvalidBucket(message));
         }
-        if ring.strong_databases || self.disk.facts.lifecycles.strong_databases.contains(database) {
+        if ring.strong_databases
+            || self.shared.disk.facts.lifecycles.strong_databases.contains(database)
+        {
             return Ok(Some(AdminResponse::MadeStrong));
         }
-        let down = self.down_members();
+        let down = down_members(&self.shared);
         if !down.is_empty() {
             return Err(AdminError::Unconfirmed { database, names: down });
         }
-        let names = self.names_of(self.with_first_format(ring.members.keys().copied()));
+        let names = self
+            .shared
+            .names_of(versions::with_first_format(ring.members.keys().copied(), &self.shared));
         if !names.is_empty() {
             return Err(AdminError::OldFormat { names });
         }
-        if self.is_change_in_progress() {
-            return Err(self.in_progress_error());
+        if moving::is_change_in_progress(&self.shared) {
+            return Err(commit::in_progress_error(&self.shared));
         }
         if self.conversions.request.is_some() {
             return Err(AdminError::Busy);
         }
 
-        let (ring, timeout) = (ring.version, deadline.remaining(self.now.instant));
+        let (ring, timeout) = (ring.version, deadline.remaining(self.shared.now.instant));
         let verdict_timeout = timeout.saturating_sub(VOTE_TIME).max(timeout / 2);
-        self.conversions.undecided = Some((ring, self.now.instant.after(verdict_timeout)));
+        self.conversions.undecided = Some((ring, self.shared.now.instant.after(verdict_timeout)));
         let error = AdminError::Unconfirmed { database, names: vec!["some members".to_owned()] };
         self.conversions.request = Some(ConversionRequest { id, database, ring, deadline, error });
         let converting = Converting { ring, databases: Databases::single(database) };
-        let facts = Facts { converting, ..self.ring_facts() };
-        self.merge_facts(&facts);
-        for peer in self.ring_peers() {
-            self.send_facts(peer, facts.clone(), None);
+        let facts = Facts { converting, ..self.shared.ring_facts() };
+        self.shared.merge_facts(&facts);
+        for peer in self.shared.ring_peers() {
+            self.shared.send_facts(peer, facts.clone(), None);
         }
         Ok(None)
-    }
-
-    fn down_members(&self) -> Vec<String> {
-        let dead = self.facts.facts().dead();
-        let members =
-            self.ring_as_member().into_iter().flat_map(|ring| ring.members.keys().copied());
-        self.names_of(members.filter(|node| self.is_down(*node) || dead.contains(node)))
     }
 
     pub(super) fn on_shard_inspected(&mut self, shard: u8, conversion: u64, is_empty: bool) {
@@ -128,23 +126,23 @@ impl Membership {
 
     /// Drops the verdicts of decided conversions, responds to the operator, or proposes a decision.
     pub(super) fn continue_conversions(&mut self) {
-        let ongoing = &self.disk.facts.lifecycles.conversions;
+        let ongoing = &self.shared.disk.facts.lifecycles.conversions;
         let ended = self
             .conversions
             .verdicts
             .extract_if(.., |id, _| !ongoing.iter().any(|conversion| conversion.id == *id));
         self.own_fact.has_new_report |= ended.count() > 0;
-        self.drop_converted_buckets();
+        drop_converted_buckets(&mut self.shared);
         self.finish_conversion_request();
-        if self.facts.facts().converting == Converting::default() {
+        if self.shared.facts.facts().converting == Converting::default() {
             self.conversions.undecided = None;
-        } else if !self.stopped {
+        } else if !self.shared.stopped {
             self.propose_decision();
         }
     }
 
     fn propose_decision(&mut self) {
-        let (converting, now) = (self.facts.facts().converting, self.now.instant);
+        let (converting, now) = (self.shared.facts.facts().converting, self.shared.now.instant);
         self.conversions.undecided.take_if(|(ring, _)| *ring != converting.ring);
         let (_, due) =
             *self.conversions.undecided.get_or_insert((converting.ring, now.after(TAKEOVER_DELAY)));
@@ -153,12 +151,15 @@ impl Membership {
             .request
             .as_ref()
             .is_some_and(|request| request.ring == converting.ring);
-        if !is_leader && now < due || self.attempt.is_some() || self.is_change_in_progress() {
+        if !is_leader && now < due
+            || self.attempts.is_running()
+            || moving::is_change_in_progress(&self.shared)
+        {
             return;
         }
         let (mut empty, mut awaits_verdict) = (Databases::default(), false);
         for conversion in converting.conversions() {
-            let Err(error) = self.count_verdicts(conversion) else {
+            let Err(error) = count_verdicts(conversion, &self.shared) else {
                 empty.merge(Databases::single(conversion.database));
                 continue;
             };
@@ -169,28 +170,14 @@ impl Membership {
                 request.error = error;
             }
         }
-        let should_wait = awaits_verdict && now < due && self.down_members().is_empty();
-        if let Some(ring) = self.ring_as_member().filter(|_| !should_wait) {
-            self.start_attempt(Arc::new(ring.deciding(empty)), None);
-        }
-    }
-
-    /// Succeeds if every member has found the database empty.
-    fn count_verdicts(&self, Conversion { database, id }: Conversion) -> Result<(), AdminError> {
-        let (ring, nodes) = (self.member_ring()?, &self.facts.facts().nodes);
-        let verdict_of = |node: &NodeId| nodes.get(node)?.conversion.verdicts.get(&id).copied();
-        let members_with = |verdict| {
-            self.names_of(ring.members.keys().copied().filter(|node| verdict_of(node) == verdict))
-        };
-        match (members_with(Some(false)), members_with(None)) {
-            (names, _) if !names.is_empty() => Err(AdminError::NotEmpty { database, names }),
-            (_, names) if !names.is_empty() => Err(AdminError::Unconfirmed { database, names }),
-            _ => Ok(()),
+        let should_wait = awaits_verdict && now < due && down_members(&self.shared).is_empty();
+        if let Some(ring) = self.shared.ring_as_member().filter(|_| !should_wait) {
+            self.attempts.start(Arc::new(ring.deciding(empty)), None, &mut self.shared);
         }
     }
 
     fn finish_conversion_request(&mut self) {
-        let (saved_ring, now) = (self.disk.ring_version(), self.now.instant);
+        let (saved_ring, now) = (self.shared.disk.ring_version(), self.shared.now.instant);
         let is_finished = |request: &mut ConversionRequest| {
             request.ring < saved_ring || request.deadline.is_expired(now)
         };
@@ -199,50 +186,52 @@ impl Membership {
         else {
             return;
         };
-        if self.disk.facts.lifecycles.strong_databases.contains(database) {
-            return self.push_best_effort(
+        if self.shared.disk.facts.lifecycles.strong_databases.contains(database) {
+            return self.pushes.push_best_effort(
                 id,
-                self.ring_facts(),
+                self.shared.ring_facts(),
                 AdminResponse::MadeStrong,
                 deadline,
+                &mut self.shared,
             );
         }
         // With time left, another node's ring has aborted this conversion, for example to decide its own.
         if matches!(error, AdminError::Unconfirmed { .. }) && deadline.remaining(now) > VOTE_TIME {
             return self.on_admin_request(id, AdminRequest::MakeStrong(database), deadline);
         }
-        self.reply(
+        self.shared.reply(
             id,
             Err(if ring < saved_ring { error } else { AdminError::Undecided { database } }),
         );
     }
+}
 
-    /// Applies the newest ring's decision, in the same save as the ring.
-    pub(super) fn apply_decision(&mut self) {
-        let converted = self.facts.ring().map(|ring| ring.converted).unwrap_or_default();
-        for database in converted.iter() {
-            if !self.facts.facts().strong_databases.contains(database) {
-                let drop = self.next_generation(BucketName::for_redis_database(database));
-                self.merge_facts(&Facts { strong_databases: Databases::single(database), ..drop });
-            }
-        }
+fn down_members(cx: &Shared) -> Vec<String> {
+    let dead = cx.facts.facts().dead();
+    let members = cx.ring_as_member().into_iter().flat_map(|ring| ring.members.keys().copied());
+    cx.names_of(members.filter(|node| cx.is_down(*node) || dead.contains(node)))
+}
+
+/// Succeeds if every member has found the database empty.
+fn count_verdicts(Conversion { database, id }: Conversion, cx: &Shared) -> Result<(), AdminError> {
+    let (ring, nodes) = (cx.member_ring()?, &cx.facts.facts().nodes);
+    let verdict_of = |node: &NodeId| nodes.get(node)?.conversion.verdicts.get(&id).copied();
+    let members_with = |verdict| {
+        cx.names_of(ring.members.keys().copied().filter(|node| verdict_of(node) == verdict))
+    };
+    match (members_with(Some(false)), members_with(None)) {
+        (names, _) if !names.is_empty() => Err(AdminError::NotEmpty { database, names }),
+        (_, names) if !names.is_empty() => Err(AdminError::Unconfirmed { database, names }),
+        _ => Ok(()),
     }
+}
 
-    /// Finishes the drop of each strong database's old bucket, whose tombstones would otherwise block moves.
-    fn drop_converted_buckets(&mut self) {
-        for bucket in self.facts.facts().strong_databases.iter().map(BucketName::for_redis_database)
-        {
-            let facts = self.facts.facts();
-            if facts.buckets.contains_key(&bucket) || facts.generation(&bucket) == Generation::FIRST
-            {
-                self.merge_facts(&self.next_generation(bucket));
-            }
+/// Finishes the drop of each strong database's old bucket, whose tombstones would otherwise block moves.
+fn drop_converted_buckets(cx: &mut Shared) {
+    for bucket in cx.facts.facts().strong_databases.iter().map(BucketName::for_redis_database) {
+        let facts = cx.facts.facts();
+        if facts.buckets.contains_key(&bucket) || facts.generation(&bucket) == Generation::FIRST {
+            cx.merge_facts(&cx.next_generation(bucket));
         }
-    }
-
-    /// Whether a peer might relay the deciding ring without its decision, because its release doesn't know the field.
-    pub(super) fn may_omit_decision(&self, peer: NodeId) -> bool {
-        self.facts.facts().converting != Converting::default()
-            && !self.supports(peer, Feature::SecondFormat)
     }
 }

@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::Membership;
+use super::moving;
+use super::shared::Shared;
 use crate::access::Access;
 use crate::bucket::BucketFact;
 use crate::feature::DataFormat;
@@ -99,13 +100,37 @@ impl Disk {
         self.facts.ring.as_ref().map_or(RingVersion::NONE, |ring| ring.version)
     }
 
+    /// Keeps a message until the current votes are durable. Returns it if they already are.
+    pub(super) fn hold_for_votes(
+        &mut self,
+        to: NodeId,
+        message: MembershipMessage,
+    ) -> Option<MembershipMessage> {
+        let Some(&(id, _)) = self.votes_in_flight.last() else { return Some(message) };
+        self.awaiting_votes.push((id, (to, message)));
+        None
+    }
+
+    /// Like [`Self::hold_for_votes`], for the current facts.
+    pub(super) fn hold_for_facts(
+        &mut self,
+        to: NodeId,
+        message: MembershipMessage,
+    ) -> Option<MembershipMessage> {
+        if self.revision == self.facts.revision {
+            return Some(message);
+        }
+        self.awaiting_facts.push((self.revision, (to, message)));
+        None
+    }
+
     fn next_id(&mut self) -> SaveId {
         self.last_save_id = SaveId(self.last_save_id.0 + 1);
         self.last_save_id
     }
 
     /// Marks all saves up to `id` as durable. Returns the messages that were waiting for them, in order.
-    fn advance(&mut self, id: SaveId) -> Vec<DeferredMessage> {
+    pub(super) fn advance(&mut self, id: SaveId) -> Vec<DeferredMessage> {
         assert!(id <= self.last_save_id, "only a requested save can complete");
         if let Some((save_id, snapshot)) = self.facts_in_flight.take() {
             if save_id <= id {
@@ -135,72 +160,43 @@ fn reuse_if_equal<T: Clone + PartialEq>(old: &Arc<T>, new: &T) -> Arc<T> {
     if **old == *new { Arc::clone(old) } else { Arc::new(new.clone()) }
 }
 
-impl Membership {
-    /// Saves the facts if they have changed and are not already being saved.
-    pub(super) fn save_facts(&mut self) {
-        let Some(cluster) = self.cluster else { return };
-        if self.disk.facts_in_flight.is_some() || self.disk.revision == self.disk.facts.revision {
-            return;
-        }
-        let mut facts = self.facts.facts().clone();
-        self.raise_levels(&mut facts);
-        let format = self.disk.format;
-        facts.nodes.entry(self.config.me).and_modify(|own_fact| own_fact.format = format);
-        let saved = &self.disk.facts;
-        let snapshot = Snapshot {
-            revision: self.disk.revision,
-            format,
-            ring: facts.ring.clone(),
-            buckets: reuse_if_equal(&saved.buckets, &facts.buckets),
-            lifecycles: reuse_if_equal(&saved.lifecycles, &facts.lifecycles()),
-            access: reuse_if_equal(&saved.access, &facts.access),
-            transition: self.moves.transition.clone(),
-            dead: reuse_if_equal(&saved.dead, &facts.dead()),
-        };
-        let save = Save::Cluster { cluster, format, facts: Box::new(facts) };
-        let id = self.disk.next_id();
-        self.disk.facts_in_flight = Some((id, snapshot));
-        self.out.push(MembershipEffect::Save { id, save });
+/// Saves the facts if they have changed and are not already being saved.
+pub(super) fn save_facts(cx: &mut Shared) {
+    let Some(cluster) = cx.cluster else { return };
+    if cx.disk.facts_in_flight.is_some() || cx.disk.revision == cx.disk.facts.revision {
+        return;
     }
+    let mut facts = cx.facts.facts().clone();
+    moving::raise_levels(&mut facts, cx);
+    let format = cx.disk.format;
+    facts.nodes.entry(cx.config.me).and_modify(|own_fact| own_fact.format = format);
+    let saved = &cx.disk.facts;
+    let snapshot = Snapshot {
+        revision: cx.disk.revision,
+        format,
+        ring: facts.ring.clone(),
+        buckets: reuse_if_equal(&saved.buckets, &facts.buckets),
+        lifecycles: reuse_if_equal(&saved.lifecycles, &facts.lifecycles()),
+        access: reuse_if_equal(&saved.access, &facts.access),
+        transition: cx.moves.transition.clone(),
+        dead: reuse_if_equal(&saved.dead, &facts.dead()),
+    };
+    let save = Save::Cluster { cluster, format, facts: Box::new(facts) };
+    let id = cx.disk.next_id();
+    cx.disk.facts_in_flight = Some((id, snapshot));
+    cx.out.push(MembershipEffect::Save { id, save });
+}
 
-    /// Saves the votes. Must be called whenever they have changed.
-    pub(super) fn save_votes(&mut self) {
-        let votes = self.acceptor.votes().clone();
-        let id = self.disk.next_id();
-        self.disk.votes_in_flight.push((id, votes.sequence));
-        self.out.push(MembershipEffect::Save { id, save: Save::Votes(votes) });
-    }
+/// Saves the votes. Must be called whenever they have changed.
+pub(super) fn save_votes(cx: &mut Shared) {
+    let votes = cx.acceptor.votes().clone();
+    let id = cx.disk.next_id();
+    cx.disk.votes_in_flight.push((id, votes.sequence));
+    cx.out.push(MembershipEffect::Save { id, save: Save::Votes(votes) });
+}
 
-    /// Saves an expulsion, so that the node takes no writes if it restarts while it is cut off.
-    pub(super) fn save_expulsion(&mut self, version: RingVersion) {
-        let id = self.disk.next_id();
-        self.out.push(MembershipEffect::Save { id, save: Save::Expulsion(version) });
-    }
-
-    /// Sends a message once the current votes are durable.
-    pub(super) fn send_after_votes(&mut self, to: NodeId, message: MembershipMessage) {
-        match self.disk.votes_in_flight.last() {
-            Some(&(id, _)) => self.disk.awaiting_votes.push((id, (to, message))),
-            None => self.send(to, message),
-        }
-    }
-
-    /// Sends a message once the current facts are durable.
-    pub(super) fn send_after_facts(&mut self, to: NodeId, message: MembershipMessage) {
-        if self.disk.revision == self.disk.facts.revision {
-            self.send(to, message);
-        } else {
-            self.disk.awaiting_facts.push((self.disk.revision, (to, message)));
-        }
-    }
-
-    pub(super) fn on_saved(&mut self, id: SaveId) {
-        let knew_cluster = self.disk.knows_cluster;
-        for (to, message) in self.disk.advance(id) {
-            self.send(to, message);
-        }
-        if !knew_cluster && self.disk.knows_cluster {
-            self.announce();
-        }
-    }
+/// Saves an expulsion, so that the node takes no writes if it restarts while it is cut off.
+pub(super) fn save_expulsion(version: RingVersion, cx: &mut Shared) {
+    let id = cx.disk.next_id();
+    cx.out.push(MembershipEffect::Save { id, save: Save::Expulsion(version) });
 }

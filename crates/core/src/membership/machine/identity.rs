@@ -6,9 +6,10 @@
 
 use std::sync::Arc;
 
-use super::Membership;
+use super::conversion::Conversions;
+use super::moving;
+use super::shared::Shared;
 use crate::lifecycle::ConversionFact;
-use crate::membership::effect::MembershipEffect;
 use crate::membership::facts::{FactVersion, Facts, FactsDigest, NodeFact};
 use crate::ring::transfer::Transition;
 
@@ -29,40 +30,38 @@ pub(super) struct OwnFact {
     pub(super) has_new_report: bool,
 }
 
-impl Membership {
+impl OwnFact {
     /// Updates this node's own fact if anything has changed.
-    pub(super) fn update_own_fact(&mut self) {
-        if self.cluster.is_none() || self.is_own_fact_current() {
+    pub(super) fn update(&mut self, conversions: &Conversions, cx: &mut Shared) {
+        if cx.cluster.is_none() || self.is_current(cx) {
             return;
         }
-        (self.own_fact.transition, self.own_fact.has_new_report) =
-            (self.disk.facts.transition.clone(), false);
-        let version = FactVersion { boot: self.config.boot, sequence: self.own_fact.sequence };
+        (self.transition, self.has_new_report) = (cx.disk.facts.transition.clone(), false);
+        let version = FactVersion { boot: cx.config.boot, sequence: self.sequence };
         let fact = NodeFact {
             version,
-            nonce: self.config.nonce,
-            name: self.config.name.clone(),
-            zone: self.config.zone.clone(),
-            region: self.config.region.clone(),
-            addresses: self.config.addresses.clone(),
-            shards: self.config.shards,
-            ring: self.disk.ring_version(),
-            votes: self.disk.votes,
-            progress: self.own_progress(),
-            conversion: self.conversions.fact(self.config.shards),
-            format: self.disk.facts.format,
+            nonce: cx.config.nonce,
+            name: cx.config.name.clone(),
+            zone: cx.config.zone.clone(),
+            region: cx.config.region.clone(),
+            addresses: cx.config.addresses.clone(),
+            shards: cx.config.shards,
+            ring: cx.disk.ring_version(),
+            votes: cx.disk.votes,
+            progress: moving::own_progress(cx),
+            conversion: conversions.fact(cx.config.shards),
+            format: cx.disk.facts.format,
         };
-        if self.own_fact.last_fact.as_ref() == Some(&fact) {
+        if self.last_fact.as_ref() == Some(&fact) {
             return;
         }
-        self.own_fact.sequence += 1;
-        let version = FactVersion { sequence: self.own_fact.sequence, ..version };
+        self.sequence += 1;
+        let version = FactVersion { sequence: self.sequence, ..version };
         let fact = NodeFact { version, ..fact };
-        if self.facts.merge_node(self.config.me, &fact) {
-            self.disk.mark_facts_changed();
+        if cx.facts.merge_node(cx.config.me, &fact) {
+            cx.disk.mark_facts_changed();
         }
         let previous = self
-            .own_fact
             .last_fact
             .replace(fact.clone())
             .map(|last_fact| (last_fact.conversion, last_fact.format));
@@ -70,73 +69,63 @@ impl Membership {
             != (fact.conversion, fact.format)
         {
             // Operators wait for both, so don't leave them to gossip.
-            for peer in self.ring_peers() {
-                self.send_fact_about(self.config.me, peer);
+            for peer in cx.ring_peers() {
+                cx.send_fact_about(cx.config.me, peer);
             }
         }
     }
 
     /// Whether the fact's inputs are unchanged. This avoids rebuilding it, which takes a pass over all
     /// partitions.
-    fn is_own_fact_current(&self) -> bool {
-        let OwnFact { last_fact: Some(last_fact), transition, has_new_report: false, .. } =
-            &self.own_fact
+    fn is_current(&self, cx: &Shared) -> bool {
+        let OwnFact { last_fact: Some(last_fact), transition, has_new_report: false, .. } = &self
         else {
             return false;
         };
         let address = |transition: &Option<Arc<Transition>>| transition.as_ref().map(Arc::as_ptr);
-        (last_fact.ring, last_fact.votes) == (self.disk.ring_version(), self.disk.votes)
-            && last_fact.format == self.disk.facts.format
-            && address(transition) == address(&self.disk.facts.transition)
+        (last_fact.ring, last_fact.votes) == (cx.disk.ring_version(), cx.disk.votes)
+            && last_fact.format == cx.disk.facts.format
+            && address(transition) == address(&cx.disk.facts.transition)
     }
+}
 
-    /// Stops the node unless the restored facts come from an earlier boot. Returns whether it may keep
-    /// running.
-    pub(super) fn check_restored(&mut self) -> bool {
-        let restored = self.facts.facts().nodes.get(&self.config.me);
-        let is_newer = restored.is_some_and(|fact| fact.version.boot >= self.config.boot);
-        if is_newer {
-            self.stop(COPIED_IDENTITY);
-        }
-        !is_newer
+/// Stops the node unless the restored facts come from an earlier boot. Returns whether it may keep
+/// running.
+pub(super) fn check_restored(cx: &mut Shared) -> bool {
+    let restored = cx.facts.facts().nodes.get(&cx.config.me);
+    let is_newer = restored.is_some_and(|fact| fact.version.boot >= cx.config.boot);
+    if is_newer {
+        cx.stop(COPIED_IDENTITY);
     }
+    !is_newer
+}
 
-    /// Checks a peer's copy of this node's fact, and removes it from `facts`, since only this node may update
-    /// it. Returns whether the node may keep running.
-    pub(super) fn screen_facts(&mut self, facts: &mut Facts) -> bool {
-        let Some(fact) = facts.nodes.remove(&self.config.me) else { return true };
-        if fact.version.boot > self.config.boot {
-            return self.stop(STALE_IDENTITY);
-        }
-        if fact.version.boot == self.config.boot && fact.nonce != self.config.nonce {
-            return self.stop(COPIED_IDENTITY);
-        }
-        if fact.votes > self.acceptor.votes().sequence {
-            return self.stop(STALE_IDENTITY);
-        }
-        true
+/// Checks a peer's copy of this node's fact, and removes it from `facts`, since only this node may update
+/// it. Returns whether the node may keep running.
+pub(super) fn screen_facts(facts: &mut Facts, cx: &mut Shared) -> bool {
+    let Some(fact) = facts.nodes.remove(&cx.config.me) else { return true };
+    if fact.version.boot > cx.config.boot {
+        return cx.stop(STALE_IDENTITY);
     }
+    if fact.version.boot == cx.config.boot && fact.nonce != cx.config.nonce {
+        return cx.stop(COPIED_IDENTITY);
+    }
+    if fact.votes > cx.acceptor.votes().sequence {
+        return cx.stop(STALE_IDENTITY);
+    }
+    true
+}
 
-    /// Checks this node's version in a peer's digest. Returns whether the node may keep running.
-    pub(super) fn check_digest(&mut self, digest: &FactsDigest) -> bool {
-        let version = digest.nodes.get(&self.config.me);
-        if version.is_some_and(|version| version.boot > self.config.boot) {
-            return self.stop(STALE_IDENTITY);
-        }
-        true
+/// Checks this node's version in a peer's digest. Returns whether the node may keep running.
+pub(super) fn check_digest(digest: &FactsDigest, cx: &mut Shared) -> bool {
+    let version = digest.nodes.get(&cx.config.me);
+    if version.is_some_and(|version| version.boot > cx.config.boot) {
+        return cx.stop(STALE_IDENTITY);
     }
+    true
+}
 
-    /// Stops the node because another process has connected with its id.
-    pub(super) fn on_duplicate_identity(&mut self) {
-        self.stop(COPIED_IDENTITY);
-    }
-
-    pub(super) fn stop(&mut self, reason: &str) -> bool {
-        if !self.stopped {
-            self.stopped = true;
-            self.loopback.clear();
-            self.out.push(MembershipEffect::Stop(reason.to_owned()));
-        }
-        false
-    }
+/// Stops the node because another process has connected with its id.
+pub(super) fn on_duplicate_identity(cx: &mut Shared) {
+    cx.stop(COPIED_IDENTITY);
 }

@@ -7,7 +7,6 @@ use super::Membership;
 use super::spread::{NextStep, PushQuorum, PushWaiter};
 use crate::identity::NodeId;
 use crate::membership::admin::{AdminError, AdminId, AdminResponse};
-use crate::membership::facts::Facts;
 use crate::object::BucketName;
 use crate::time::Deadline;
 
@@ -20,8 +19,13 @@ impl Membership {
         bucket: BucketName,
         deadline: Deadline,
     ) -> Result<(), AdminError> {
-        self.require_majority(self.member_ring()?)?;
-        self.list_buckets(requester, deadline, NextStep::Drop(bucket, deadline))
+        self.shared.require_majority(self.shared.member_ring()?)?;
+        self.pushes.list_buckets(
+            requester,
+            deadline,
+            NextStep::Drop(bucket, deadline),
+            &mut self.shared,
+        )
     }
 
     /// Drops a bucket. `answered` are the members whose buckets this node has merged.
@@ -32,43 +36,20 @@ impl Membership {
         answered: &BTreeSet<NodeId>,
         deadline: Deadline,
     ) {
-        if !self.is_majority(answered) {
-            return self.reply(
+        if !self.shared.is_majority(answered) {
+            return self.shared.reply(
                 requester,
-                Err(AdminError::NoMajority { names: self.missing_members(answered) }),
+                Err(AdminError::NoMajority { names: self.shared.missing_members(answered) }),
             );
         }
-        if !self.facts.facts().buckets.contains_key(&bucket) {
-            return self.reply(requester, Err(AdminError::UnknownBucket(bucket)));
+        if !self.shared.facts.facts().buckets.contains_key(&bucket) {
+            return self.shared.reply(requester, Err(AdminError::UnknownBucket(bucket)));
         }
         let (response, quorum) = (AdminResponse::BucketDropped, PushQuorum::MajorityAndAllLive);
-        self.push(
-            self.next_generation(bucket),
+        self.pushes.push(
+            self.shared.next_generation(bucket),
             PushWaiter { requester, response, quorum, deadline: deadline.at() },
+            &mut self.shared,
         );
-    }
-
-    /// Returns the drops in `facts` that are new to this member and have no time, with the present time.
-    pub(super) fn untimed_drops(&self, facts: &Facts) -> Facts {
-        let mut drops = Facts::default();
-        for (bucket, &generation) in &facts.generations {
-            if generation > self.facts.facts().generation(bucket)
-                && !facts.drop_times.contains_key(bucket)
-                && self.ring_as_member().is_some()
-            {
-                drops.generations.insert(bucket.clone(), generation);
-                drops.drop_times.insert(bucket.clone(), self.now.wall);
-            }
-        }
-        drops
-    }
-
-    pub(super) fn next_generation(&self, bucket: BucketName) -> Facts {
-        let generation = self.facts.facts().generation(&bucket).next();
-        Facts {
-            generations: [(bucket.clone(), generation)].into(),
-            drop_times: [(bucket, self.now.wall)].into(),
-            ..Facts::default()
-        }
     }
 }

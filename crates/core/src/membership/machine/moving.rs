@@ -13,7 +13,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::Membership;
+use super::cancel;
+use super::shared::Shared;
 use crate::identity::NodeId;
 use crate::membership::admin::ChangeStatus;
 use crate::membership::effect::{MembershipEffect, MembershipObservation};
@@ -44,189 +45,180 @@ impl MoveState {
     pub(super) fn from_facts(facts: &Facts, me: NodeId) -> Self {
         Self { transition: derive_transition(facts, None, me), ..Self::default() }
     }
+
+    /// Records the partitions that a shard has confirmed and handed over with its current store.
+    pub(super) fn record_shard(&mut self, shard: u8, progress: MoveReport) {
+        self.shards.insert(shard, progress);
+    }
 }
 
-impl Membership {
-    /// Records the partitions that a shard has confirmed and handed over with its current store.
-    pub(super) fn on_shard_moved(&mut self, shard: u8, progress: MoveReport) {
-        self.moves.shards.insert(shard, progress);
-        self.own_fact.has_new_report = true;
+/// The progress that this node publishes: its durable levels, and its shards' reports.
+pub(super) fn own_progress(cx: &Shared) -> MoveReport {
+    let ring = cx.disk.ring_version();
+    let mut progress = MoveReport { ring, ..MoveReport::default() };
+    if let Some(transition) = &cx.disk.facts.transition {
+        progress.reads_new = transition.reads_new();
+        progress.halted_with = transition.halted_with();
     }
-
-    /// The progress that this node publishes: its durable levels, and its shards' reports.
-    pub(super) fn own_progress(&self) -> MoveReport {
-        let ring = self.disk.ring_version();
-        let mut progress = MoveReport { ring, ..MoveReport::default() };
-        if let Some(transition) = &self.disk.facts.transition {
-            progress.reads_new = transition.reads_new();
-            progress.halted_with = transition.halted_with();
-        }
-        let mut ready_shards = 0;
-        for report in self.moves.shards.values().filter(|report| report.ring == ring) {
-            progress.confirmed.extend(&report.confirmed);
-            progress.handed_over.extend(&report.handed_over);
-            ready_shards += usize::from(report.hints_in_place);
-        }
-        progress.hints_in_place = ready_shards == usize::from(self.config.shards);
-        progress
+    let mut ready_shards = 0;
+    for report in cx.moves.shards.values().filter(|report| report.ring == ring) {
+        progress.confirmed.extend(&report.confirmed);
+        progress.handed_over.extend(&report.handed_over);
+        ready_shards += usize::from(report.hints_in_place);
     }
+    progress.hints_in_place = ready_shards == usize::from(cx.config.shards);
+    progress
+}
 
-    /// Whether every live member has reported that its hints are correctly placed for the current ring.
-    pub(super) fn are_hints_in_place(&mut self) -> bool {
-        let (ring, revision) = (self.disk.ring_version(), self.disk.revision);
-        if let Some((cached_ring, cached_revision, in_place)) = self.moves.hints_in_place
-            && (cached_ring, cached_revision) == (ring, revision)
-        {
-            return in_place;
-        }
-        let in_place =
-            self.disk.facts.ring.as_ref().is_some_and(|ring| self.compute_hints_in_place(ring));
-        self.moves.hints_in_place = Some((ring, revision, in_place));
-        in_place
+/// Whether every live member has reported that its hints are correctly placed for the current ring.
+pub(super) fn are_hints_in_place(cx: &mut Shared) -> bool {
+    let (ring, revision) = (cx.disk.ring_version(), cx.disk.revision);
+    if let Some((cached_ring, cached_revision, in_place)) = cx.moves.hints_in_place
+        && (cached_ring, cached_revision) == (ring, revision)
+    {
+        return in_place;
     }
+    let in_place = cx.disk.facts.ring.as_ref().is_some_and(|ring| compute_hints_in_place(ring, cx));
+    cx.moves.hints_in_place = Some((ring, revision, in_place));
+    in_place
+}
 
-    fn compute_hints_in_place(&self, ring: &Ring) -> bool {
-        let facts = self.facts.facts();
-        let dead = facts.dead();
-        let mut live_members = ring.members.keys().filter(|node| !dead.contains(node));
-        live_members.all(|node| reports_hints_in_place(facts, ring, *node))
-            && self.leavers_with_hints().next().is_none()
+fn compute_hints_in_place(ring: &Ring, cx: &Shared) -> bool {
+    let facts = cx.facts.facts();
+    let dead = facts.dead();
+    let mut live_members = ring.members.keys().filter(|node| !dead.contains(node));
+    live_members.all(|node| reports_hints_in_place(facts, ring, *node))
+        && leavers_with_hints(cx).next().is_none()
+}
+
+/// Raises the move levels based on `saved`, the facts about to be persisted, and updates this node's
+/// progress in `saved` to match.
+pub(super) fn raise_levels(saved: &mut Facts, cx: &mut Shared) {
+    let current = cx.moves.transition.take();
+    cx.moves.transition = derive_transition(saved, current, cx.config.me);
+    let Some(transition) = &cx.moves.transition else { return };
+    if let Some(own_fact) = saved.nodes.get_mut(&cx.config.me) {
+        own_fact.progress.ring = transition.to().version;
+        own_fact.progress.reads_new = transition.reads_new();
+        own_fact.progress.halted_with = transition.halted_with();
     }
+}
 
-    /// Raises the move levels based on `saved`, the facts about to be persisted, and updates this node's
-    /// progress in `saved` to match.
-    pub(super) fn raise_levels(&mut self, saved: &mut Facts) {
-        let current = self.moves.transition.take();
-        self.moves.transition = derive_transition(saved, current, self.config.me);
-        let Some(transition) = &self.moves.transition else { return };
-        if let Some(own_fact) = saved.nodes.get_mut(&self.config.me) {
-            own_fact.progress.ring = transition.to().version;
-            own_fact.progress.reads_new = transition.reads_new();
-            own_fact.progress.halted_with = transition.halted_with();
-        }
+/// The transition of the change in progress, once its levels have been derived.
+pub(super) fn active_transition(cx: &Shared) -> Option<&Transition> {
+    let (ring, _) = cx.facts.facts().active_change()?;
+    cx.moves.transition.as_deref().filter(|transition| transition.to().version == ring.version)
+}
+
+/// Marks the change as settled once the nodes' reports show that it is complete.
+pub(super) fn settle_change(cx: &mut Shared) {
+    let revision = Some(cx.disk.revision);
+    if cx.moves.checked_revision == revision {
+        return;
     }
-
-    /// The transition of the change in progress, once its levels have been derived.
-    pub(super) fn active_transition(&self) -> Option<&Transition> {
-        let (ring, _) = self.facts.facts().active_change()?;
-        self.moves
-            .transition
-            .as_deref()
-            .filter(|transition| transition.to().version == ring.version)
+    let facts = cx.facts.facts();
+    let Some((ring, previous)) = facts.active_change() else { return };
+    let (version, dead) = (ring.version, facts.dead());
+    let has_moved = match &cx.moves.transition {
+        Some(transition) if transition.to().version == version => {
+            transition.is_settled(&reports(facts, &dead))
+        }
+        // The ring was only just adopted, so its levels have not been derived yet.
+        _ if ring.table != previous.table => return,
+        _ => true,
+    };
+    let settled = has_moved && leavers_with_hints(cx).next().is_none();
+    cx.moves.checked_revision = revision;
+    if settled {
+        let change = ChangeFacts { settled: version, ..ChangeFacts::default() };
+        cx.merge_facts(&Facts { change, ..Facts::default() });
+        cx.out.push(MembershipEffect::Observe(MembershipObservation::RingSettled(version)));
     }
+}
 
-    /// Marks the change as settled once the nodes' reports show that it is complete.
-    pub(super) fn settle_change(&mut self) {
-        let revision = Some(self.disk.revision);
-        if self.moves.checked_revision == revision {
-            return;
-        }
-        let facts = self.facts.facts();
-        let Some((ring, previous)) = facts.active_change() else { return };
-        let (version, dead) = (ring.version, facts.dead());
-        let has_moved = match &self.moves.transition {
-            Some(transition) if transition.to().version == version => {
-                transition.is_settled(&reports(facts, &dead))
-            }
-            // The ring was only just adopted, so its levels have not been derived yet.
-            _ if ring.table != previous.table => return,
-            _ => true,
-        };
-        let settled = has_moved && self.leavers_with_hints().next().is_none();
-        self.moves.checked_revision = revision;
-        if settled {
-            let change = ChangeFacts { settled: version, ..ChangeFacts::default() };
-            self.merge_facts(&Facts { change, ..Facts::default() });
-            self.out.push(MembershipEffect::Observe(MembershipObservation::RingSettled(version)));
-        }
+/// Sends this node's progress directly to all peers while partitions move, instead of waiting for gossip.
+pub(super) fn broadcast_progress(cx: &mut Shared) {
+    let own_fact = cx.facts.facts().nodes.get(&cx.config.me).map(|own_fact| own_fact.version);
+    if !is_change_in_progress(cx) || cx.moves.last_broadcast == own_fact {
+        return;
     }
-
-    /// Sends this node's progress directly to all peers while partitions move, instead of waiting for gossip.
-    pub(super) fn broadcast_progress(&mut self) {
-        let own_fact =
-            self.facts.facts().nodes.get(&self.config.me).map(|own_fact| own_fact.version);
-        if !self.is_change_in_progress() || self.moves.last_broadcast == own_fact {
-            return;
-        }
-        self.moves.last_broadcast = own_fact;
-        for to in self.peers.all().collect::<Vec<_>>() {
-            self.send_fact_about(self.config.me, to);
-        }
+    cx.moves.last_broadcast = own_fact;
+    for to in cx.peers.all().collect::<Vec<_>>() {
+        cx.send_fact_about(cx.config.me, to);
     }
+}
 
-    /// Live former members that may still hold hints.
-    fn leavers_with_hints(&self) -> impl Iterator<Item = NodeId> {
-        let facts = self.facts.facts();
-        let (dead, change) = (facts.dead(), facts.active_change());
-        change.into_iter().flat_map(move |(ring, previous)| {
-            let dead = dead.clone();
-            let leavers = previous.members.keys().copied();
-            leavers.filter(move |node| {
-                !ring.members.contains_key(node)
-                    && !dead.contains(node)
-                    && !reports_hints_in_place(facts, ring, *node)
-            })
+/// Live former members that may still hold hints.
+fn leavers_with_hints(cx: &Shared) -> impl Iterator<Item = NodeId> {
+    let facts = cx.facts.facts();
+    let (dead, change) = (facts.dead(), facts.active_change());
+    change.into_iter().flat_map(move |(ring, previous)| {
+        let dead = dead.clone();
+        let leavers = previous.members.keys().copied();
+        leavers.filter(move |node| {
+            !ring.members.contains_key(node)
+                && !dead.contains(node)
+                && !reports_hints_in_place(facts, ring, *node)
         })
-    }
+    })
+}
 
-    /// Whether, as far as this node knows, partitions are still moving or leaving members still hold hints.
-    pub(super) fn is_change_in_progress(&self) -> bool {
-        let facts = self.facts.facts();
-        let has_moves =
-            facts.active_change().is_some_and(|(ring, previous)| ring.table != previous.table);
-        has_moves || self.leavers_with_hints().next().is_some()
-    }
+/// Whether, as far as this node knows, partitions are still moving or leaving members still hold hints.
+pub(super) fn is_change_in_progress(cx: &Shared) -> bool {
+    let facts = cx.facts.facts();
+    let has_moves =
+        facts.active_change().is_some_and(|(ring, previous)| ring.table != previous.table);
+    has_moves || leavers_with_hints(cx).next().is_some()
+}
 
-    /// How many partitions have not been handed over to their new owners yet.
-    pub(super) fn partitions_left(&self) -> usize {
-        let facts = self.facts.facts();
-        let dead = facts.dead();
-        let transition = self.moves.transition.as_ref().filter(|_| self.is_change_in_progress());
-        transition.map_or(0, |transition| transition.unfinished_count(&reports(facts, &dead)))
-    }
+/// How many partitions have not been handed over to their new owners yet.
+pub(super) fn partitions_left(cx: &Shared) -> usize {
+    let facts = cx.facts.facts();
+    let dead = facts.dead();
+    let transition = cx.moves.transition.as_ref().filter(|_| is_change_in_progress(cx));
+    transition.map_or(0, |transition| transition.unfinished_count(&reports(facts, &dead)))
+}
 
-    /// How many replicas the new owners have yet to pull.
-    fn replicas_left(&self) -> usize {
-        let facts = self.facts.facts();
-        let dead = facts.dead();
-        let transition = self.moves.transition.as_ref();
-        transition.map_or(0, |transition| transition.pending_pulls(&reports(facts, &dead)))
-    }
+/// How many replicas the new owners have yet to pull.
+fn replicas_left(cx: &Shared) -> usize {
+    let facts = cx.facts.facts();
+    let dead = facts.dead();
+    let transition = cx.moves.transition.as_ref();
+    transition.map_or(0, |transition| transition.pending_pulls(&reports(facts, &dead)))
+}
 
-    /// The change in progress, for operators.
-    pub(super) fn change_status(&self) -> Option<ChangeStatus> {
-        if !self.is_change_in_progress() {
-            return None;
-        }
-        let version = self.facts.ring()?.version;
-        let transition =
-            self.moves.transition.as_ref().filter(|transition| transition.to().version == version);
-        Some(ChangeStatus {
-            version,
-            partitions: transition.map_or(0, |transition| transition.moving().count()),
-            partitions_left: self.partitions_left(),
-            replicas_left: self.replicas_left(),
-            waits_for: self.blocking_nodes().into_iter().collect(),
-        })
+/// The change in progress, for operators.
+pub(super) fn change_status(cx: &Shared) -> Option<ChangeStatus> {
+    if !is_change_in_progress(cx) {
+        return None;
     }
+    let version = cx.facts.ring()?.version;
+    let transition =
+        cx.moves.transition.as_ref().filter(|transition| transition.to().version == version);
+    Some(ChangeStatus {
+        version,
+        partitions: transition.map_or(0, |transition| transition.moving().count()),
+        partitions_left: partitions_left(cx),
+        replicas_left: replicas_left(cx),
+        waits_for: blocking_nodes(cx).into_iter().collect(),
+    })
+}
 
-    /// The live nodes that the change in progress is still waiting for.
-    pub(super) fn blocking_nodes(&self) -> BTreeSet<NodeId> {
-        if let Some(blockers) = self.halt_blockers() {
-            return blockers;
-        }
-        let facts = self.facts.facts();
-        let dead = facts.dead();
-        let transition = self.moves.transition.as_ref().filter(|_| self.is_change_in_progress());
-        let blockers =
-            transition.map(|transition| transition.blocking_nodes(&reports(facts, &dead)));
-        let mut blockers = blockers.unwrap_or_default();
-        // A cancellation reinstates the leavers, so it needn't wait for their hints.
-        if transition.and_then(|transition| transition.halted_with()).is_none() {
-            blockers.extend(self.leavers_with_hints());
-        }
-        blockers
+/// The live nodes that the change in progress is still waiting for.
+pub(super) fn blocking_nodes(cx: &Shared) -> BTreeSet<NodeId> {
+    if let Some(blockers) = cancel::halt_blockers(cx) {
+        return blockers;
     }
+    let facts = cx.facts.facts();
+    let dead = facts.dead();
+    let transition = cx.moves.transition.as_ref().filter(|_| is_change_in_progress(cx));
+    let blockers = transition.map(|transition| transition.blocking_nodes(&reports(facts, &dead)));
+    let mut blockers = blockers.unwrap_or_default();
+    // A cancellation reinstates the leavers, so it needn't wait for their hints.
+    if transition.and_then(|transition| transition.halted_with()).is_none() {
+        blockers.extend(leavers_with_hints(cx));
+    }
+    blockers
 }
 
 /// Whether a node has reported that all its hints are where they belong in this ring.

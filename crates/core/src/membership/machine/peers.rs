@@ -9,7 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::shared::Shared;
 use super::{Membership, MembershipConfig};
+use super::{exchange, identity, moving, time};
 use crate::feature::FEATURE_LEVEL;
 use crate::identity::NodeId;
 use crate::membership::detector::Detector;
@@ -265,85 +267,45 @@ fn cycle_length(peers: usize) -> usize {
 }
 
 impl Membership {
-    /// Handles a heartbeat. An unwatched sender has either left the ring and still coordinates requests, or
-    /// is waiting because its name is taken. It gets a response, so that it knows which nodes are reachable.
-    pub(super) fn on_heartbeat(
-        &mut self,
-        from: NodeId,
-        sequence: u64,
-        echo: u64,
-        wants_response: bool,
-    ) {
-        if self.peers.detector(from).is_some() {
-            self.peers.on_heartbeat(self.now.instant, from, sequence, echo);
-            if wants_response && let Some(response) = self.peers.extra_heartbeat(from, false) {
-                self.send(from, response);
-            }
-            return;
-        }
-        // Only members respond, and only to non-members, so a response never triggers another.
-        let is_non_member = |ring: &Arc<Ring>| !ring.members.contains_key(&from);
-        if self.ring_as_member().is_some_and(is_non_member) {
-            let echo = sequence;
-            let sequence = self.peers.sequence;
-            self.send(from, heartbeat(sequence, echo, false));
-        }
-    }
-
     /// Sends heartbeats and starts a gossip round, once per interval.
     pub(super) fn heartbeat_round(&mut self) {
-        let Some(heartbeats) = self.peers.poll_heartbeats(self.now.instant) else { return };
-        if !self.disk.knows_cluster {
+        let Some(heartbeats) = self.shared.peers.poll_heartbeats(self.shared.now.instant) else {
+            return;
+        };
+        if !self.shared.disk.knows_cluster {
             return;
         }
-        self.peers.prune_versions(self.now.instant, self.facts.facts());
-        self.compare_clocks();
+        self.shared.peers.prune_versions(self.shared.now.instant, self.shared.facts.facts());
+        time::compare_clocks(&mut self.shared);
         for (to, message) in heartbeats {
-            self.send(to, message);
+            self.shared.send(to, message);
         }
-        self.gossip_round();
-        self.broadcast_progress();
-        self.resend_pushes();
-    }
-
-    /// Updates the set of watched peers from the facts, and reports those that went up or down.
-    pub(super) fn watch_peers(&mut self) {
-        if self.peers.revision != Some(self.disk.revision) {
-            self.peers.revision = Some(self.disk.revision);
-            let facts = self.facts.facts();
-            let members = facts.ring.iter().flat_map(|ring| ring.members.keys().copied());
-            let previous =
-                facts.change.previous.iter().flat_map(|previous| previous.members.keys().copied());
-            let leaving = previous.filter(|&node| facts.is_leaving(node));
-            let mut nodes: BTreeSet<NodeId> =
-                members.chain(leaving).chain(staging::joining(facts)).collect();
-            nodes.remove(&self.config.me);
-            self.peers.watch(&nodes, self.now.instant);
-        }
-        for observation in self.peers.update_suspicions(self.now.instant) {
-            self.out.push(MembershipEffect::Observe(observation));
-        }
+        exchange::gossip_round(&self.joiner, &mut self.shared);
+        moving::broadcast_progress(&mut self.shared);
+        self.pushes.resend(&mut self.shared);
     }
 
     /// Handles a completed handshake.
     pub(super) fn on_handshake(&mut self, introduction: Introduction) {
         let Introduction { node, cluster, boot, nonce } = introduction;
-        if node == self.config.me {
-            if (boot, nonce) != (self.config.boot, self.config.nonce) {
-                self.on_duplicate_identity();
+        if node == self.shared.config.me {
+            if (boot, nonce) != (self.shared.config.boot, self.shared.config.nonce) {
+                identity::on_duplicate_identity(&mut self.shared);
             }
             return;
         }
         let Some(cluster) = cluster else { return };
-        let Some(own_cluster) = self.cluster else { return self.adopt_cluster(node, cluster) };
+        let Some(own_cluster) = self.shared.cluster else {
+            return self.joiner.adopt_cluster(node, cluster, &mut self.shared);
+        };
         if own_cluster != cluster {
-            self.peers.foreign.insert(node);
+            self.shared.peers.foreign.insert(node);
             let observation = MembershipObservation::ForeignCluster { node, cluster };
-            self.out.push(MembershipEffect::Observe(observation));
+            self.shared.out.push(MembershipEffect::Observe(observation));
             return;
         }
-        self.peers.foreign.remove(&node);
-        self.peers.on_handshake(self.now.instant, node);
+        self.shared.peers.foreign.remove(&node);
+        self.shared.peers.on_handshake(self.shared.now.instant, node);
         self.greet(introduction);
     }
 
@@ -351,21 +313,65 @@ impl Membership {
     /// known fact back, so that it can detect a stale identity before it is asked to vote (safety rule 19,
     /// lost data).
     fn greet(&mut self, peer: Introduction) {
-        if !self.disk.knows_cluster {
-            return self.remember_contact(peer.node);
+        if !self.shared.disk.knows_cluster {
+            return self.joiner.remember_contact(peer.node);
         }
-        let last_fact = self.facts.facts().nodes.get(&peer.node);
+        let last_fact = self.shared.facts.facts().nodes.get(&peer.node);
         if last_fact.is_some_and(|fact| (fact.version.boot, fact.nonce) != (peer.boot, peer.nonce))
         {
-            self.send_fact_about(peer.node, peer.node);
+            self.shared.send_fact_about(peer.node, peer.node);
         }
         // The peer needs this node's current address before it can send anything back.
-        self.send_fact_about(self.config.me, peer.node);
-        let wants_clock = !self.clocks.has_measured(peer.node);
-        if let Some(heartbeat) = self.peers.extra_heartbeat(peer.node, wants_clock) {
-            self.send(peer.node, heartbeat);
+        self.shared.send_fact_about(self.shared.config.me, peer.node);
+        let wants_clock = !self.shared.time.clocks.has_measured(peer.node);
+        if let Some(heartbeat) = self.shared.peers.extra_heartbeat(peer.node, wants_clock) {
+            self.shared.send(peer.node, heartbeat);
         }
-        self.sync_with(peer.node);
+        self.shared.sync_with(peer.node);
+    }
+}
+
+/// Handles a heartbeat. An unwatched sender has either left the ring and still coordinates requests, or
+/// is waiting because its name is taken. It gets a response, so that it knows which nodes are reachable.
+pub(super) fn on_heartbeat(
+    from: NodeId,
+    sequence: u64,
+    echo: u64,
+    wants_response: bool,
+    cx: &mut Shared,
+) {
+    if cx.peers.detector(from).is_some() {
+        cx.peers.on_heartbeat(cx.now.instant, from, sequence, echo);
+        if wants_response && let Some(response) = cx.peers.extra_heartbeat(from, false) {
+            cx.send(from, response);
+        }
+        return;
+    }
+    // Only members respond, and only to non-members, so a response never triggers another.
+    let is_non_member = |ring: &Arc<Ring>| !ring.members.contains_key(&from);
+    if cx.ring_as_member().is_some_and(is_non_member) {
+        let echo = sequence;
+        let sequence = cx.peers.sequence;
+        cx.send(from, heartbeat(sequence, echo, false));
+    }
+}
+
+/// Updates the set of watched peers from the facts, and reports those that went up or down.
+pub(super) fn watch_peers(cx: &mut Shared) {
+    if cx.peers.revision != Some(cx.disk.revision) {
+        cx.peers.revision = Some(cx.disk.revision);
+        let facts = cx.facts.facts();
+        let members = facts.ring.iter().flat_map(|ring| ring.members.keys().copied());
+        let previous =
+            facts.change.previous.iter().flat_map(|previous| previous.members.keys().copied());
+        let leaving = previous.filter(|&node| facts.is_leaving(node));
+        let mut nodes: BTreeSet<NodeId> =
+            members.chain(leaving).chain(staging::joining(facts)).collect();
+        nodes.remove(&cx.config.me);
+        cx.peers.watch(&nodes, cx.now.instant);
+    }
+    for observation in cx.peers.update_suspicions(cx.now.instant) {
+        cx.out.push(MembershipEffect::Observe(observation));
     }
 }
 

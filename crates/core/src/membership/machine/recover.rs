@@ -9,12 +9,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::Membership;
+use super::shared::Shared;
+use super::{cancel, moving};
 use crate::identity::NodeId;
 use crate::membership::admin::{AdminError, AdminId};
-use crate::membership::detector::Detector;
 use crate::membership::effect::{MembershipEffect, MembershipObservation};
 use crate::membership::facts::Facts;
-use crate::ring::view::Suspicion;
 use crate::ring::{Change, StagedChange, plan_with_shards};
 use crate::time::Deadline;
 
@@ -28,25 +28,28 @@ impl Membership {
         deadline: Deadline,
     ) -> Result<(), AdminError> {
         // Leavers may be the only survivors, for example when a single node was being replaced.
-        let (facts, me) = (self.facts.facts(), self.config.me);
+        let (facts, me) = (self.shared.facts.facts(), self.shared.config.me);
         let dead = facts.dead();
         let is_leaver = facts.is_leaving(me) && !dead.contains(&me);
-        let ring = if is_leaver { self.facts.ring() } else { self.ring_as_member() };
+        let ring = if is_leaver { self.shared.facts.ring() } else { self.shared.ring_as_member() };
         // The others refuse an expelled node, so they look down to it.
         let ring =
-            ring.filter(|_| self.expulsion.is_none()).cloned().ok_or(AdminError::NotMember)?;
+            ring.filter(|_| !self.joiner.is_expelled()).cloned().ok_or(AdminError::NotMember)?;
         let is_down =
-            |node| self.is_down(node) && reviewed.is_none_or(|nodes| nodes.contains(&node));
+            |node| self.shared.is_down(node) && reviewed.is_none_or(|nodes| nodes.contains(&node));
         let (down, live): (Vec<NodeId>, Vec<NodeId>) =
             ring.members.keys().partition(|node| is_down(**node) || ring.dead.contains(node));
         if live.len() >= ring.majority() {
-            return Err(self.majority_alive_error(live, ring.majority()));
+            return Err(majority_alive_error(live, ring.majority(), &self.shared));
         }
-        let mut next = if self.is_change_in_progress() {
-            let leavers = self.peers.all().filter(|&node| facts.is_leaving(node) && is_down(node));
+        let mut next = if moving::is_change_in_progress(&self.shared) {
+            let leavers =
+                self.shared.peers.all().filter(|&node| facts.is_leaving(node) && is_down(node));
             // Without a live member, nobody else could declare a leaver dead.
             let down: BTreeSet<NodeId> = leavers.filter(|_| live.is_empty()).chain(down).collect();
-            let Some(next) = self.cancelling_ring().filter(|_| down.is_subset(&dead)) else {
+            let Some(next) =
+                cancel::cancelling_ring(&self.shared).filter(|_| down.is_subset(&dead))
+            else {
                 self.declare_dead(id, down, deadline);
                 return Ok(());
             };
@@ -60,35 +63,25 @@ impl Membership {
         let version = next.version;
         let next = Arc::new(next);
         // The forced ring supersedes any commit attempt in progress.
-        if let Some(requester) = self.attempt.take().and_then(|attempt| attempt.requester) {
-            self.reply(requester.id, Err(AdminError::Superseded { chosen: version }));
+        if let Some(requester) = self.attempts.abandon() {
+            self.shared.reply(requester, Err(AdminError::Superseded { chosen: version }));
         }
-        self.merge_facts(&Facts { ring: Some(Arc::clone(&next)), ..Facts::default() });
-        self.out.push(MembershipEffect::Observe(MembershipObservation::RingForced(version)));
-        self.push_ring(id, next, deadline);
+        self.shared.merge_facts(&Facts { ring: Some(Arc::clone(&next)), ..Facts::default() });
+        self.shared.out.push(MembershipEffect::Observe(MembershipObservation::RingForced(version)));
+        self.pushes.push_ring(id, next, deadline, &mut self.shared);
         Ok(())
     }
+}
 
-    /// Builds the error for a refused recovery. `live` may include dead members that have not been detected
-    /// yet, because they have only just failed or this node has only just started.
-    fn majority_alive_error(&self, live: Vec<NodeId>, majority: usize) -> AdminError {
-        let name = |node: &NodeId| self.name_of(*node);
-        let (reachable, missing): (Vec<NodeId>, Vec<NodeId>) =
-            live.into_iter().partition(|node| self.is_reachable(*node));
-        let missing = if reachable.len() < majority { missing } else { Vec::new() };
-        AdminError::MajorityAlive {
-            names: reachable.iter().map(name).collect(),
-            missing: missing.iter().map(name).collect(),
-        }
-    }
-
-    /// Whether a member was seen since this node started, and is not suspected.
-    pub(super) fn is_reachable(&self, node: NodeId) -> bool {
-        let was_seen = self.peers.detector(node).is_some_and(Detector::was_seen);
-        node == self.config.me || was_seen && !self.peers.suspected.contains_key(&node)
-    }
-
-    pub(super) fn is_down(&self, node: NodeId) -> bool {
-        self.peers.suspected.get(&node) == Some(&Suspicion::Down)
+/// Builds the error for a refused recovery. `live` may include dead members that have not been detected
+/// yet, because they have only just failed or this node has only just started.
+fn majority_alive_error(live: Vec<NodeId>, majority: usize, cx: &Shared) -> AdminError {
+    let name = |node: &NodeId| cx.name_of(*node);
+    let (reachable, missing): (Vec<NodeId>, Vec<NodeId>) =
+        live.into_iter().partition(|node| cx.is_reachable(*node));
+    let missing = if reachable.len() < majority { missing } else { Vec::new() };
+    AdminError::MajorityAlive {
+        names: reachable.iter().map(name).collect(),
+        missing: missing.iter().map(name).collect(),
     }
 }

@@ -1,81 +1,87 @@
 //! Tracks cluster time ([`crate::membership::clocks`]), and reports when the system clock disagrees with it.
 
-use super::Membership;
+use super::shared::Shared;
 use crate::identity::NodeId;
+use crate::membership::clocks::Clocks;
 use crate::membership::effect::{MembershipEffect, MembershipObservation};
-use crate::time::{ClockOrigin, ClusterClock, MAX_CLOCK_SKEW, Now};
+use crate::time::{ClockOrigin, ClusterClock, MAX_CLOCK_SKEW, Now, WallTime};
 
-impl Membership {
-    /// Sets the time of the current step from the system clocks.
-    pub(super) fn set_time(&mut self, system: Now) {
-        let expected = self.now.wall.after(system.instant.since(self.now.instant));
-        self.system_now = system;
-        self.now = ClusterClock { origin: self.clocks.origin(), is_checked: true }.correct(system);
-        if self.now.wall.after(MAX_CLOCK_SKEW) < expected {
-            self.set_back_from = self.set_back_from.max(expected);
-        }
-    }
+/// The members' clocks, and this node's own.
+#[derive(Debug, Default)]
+pub(super) struct Timekeeper {
+    pub(super) clocks: Clocks,
+    /// The uncorrected system time of the current step.
+    pub(super) system_now: Now,
+    /// See [`View::set_back_from`](crate::ring::view::View).
+    pub(super) set_back_from: WallTime,
+    /// Whether the system clock was last reported as skewed.
+    is_wrong: bool,
+}
 
-    pub(super) fn compare_clocks(&mut self) {
-        let members: Vec<NodeId> = self.members().collect();
-        self.clocks.compare(self.system_now, self.config.me, &members);
-        self.clocks.compare_region(self.system_now, self.config.me, &self.region_members());
-        self.set_time(self.system_now);
-        let is_wrong = self.now != self.system_now;
-        if std::mem::replace(&mut self.is_clock_wrong, is_wrong) != is_wrong {
-            let offset_millis = self.cluster_clock().offset_millis(self.system_now);
-            self.out.push(MembershipEffect::Observe(if is_wrong {
-                MembershipObservation::ClockSkewed { offset_millis }
-            } else {
-                MembershipObservation::ClockRecovered
-            }));
-        }
+/// Sets the time of the current step from the system clocks.
+pub(super) fn set_time(system: Now, cx: &mut Shared) {
+    let expected = cx.now.wall.after(system.instant.since(cx.now.instant));
+    cx.time.system_now = system;
+    cx.now = ClusterClock { origin: cx.time.clocks.origin(), is_checked: true }.correct(system);
+    if cx.now.wall.after(MAX_CLOCK_SKEW) < expected {
+        cx.time.set_back_from = cx.time.set_back_from.max(expected);
     }
+}
 
-    /// The cluster clock to publish in the view.
-    pub(super) fn cluster_clock(&self) -> ClusterClock {
-        let is_awaited = |peer: NodeId| {
-            peer != self.config.me
-                && !self.clocks.has_measured(peer)
-                && !self.peers.suspected.contains_key(&peer)
-        };
-        let is_checked = self.clocks.has_had_majority() || !self.members().any(is_awaited);
-        ClusterClock { origin: self.clocks.origin(), is_checked }
+pub(super) fn compare_clocks(cx: &mut Shared) {
+    let members: Vec<NodeId> = members(cx).collect();
+    cx.time.clocks.compare(cx.time.system_now, cx.config.me, &members);
+    cx.time.clocks.compare_region(cx.time.system_now, cx.config.me, &region_members(cx));
+    set_time(cx.time.system_now, cx);
+    let is_wrong = cx.now != cx.time.system_now;
+    if std::mem::replace(&mut cx.time.is_wrong, is_wrong) != is_wrong {
+        let offset_millis = cluster_clock(cx).offset_millis(cx.time.system_now);
+        cx.out.push(MembershipEffect::Observe(if is_wrong {
+            MembershipObservation::ClockSkewed { offset_millis }
+        } else {
+            MembershipObservation::ClockRecovered
+        }));
     }
+}
 
-    /// See [`View::dissenting_clock`](crate::ring::view::View).
-    pub(super) fn clock_dissent(&self) -> Option<ClockOrigin> {
-        if !self.has_reached_only_minority() {
-            return self.clocks.dissent(self.live_peers());
-        }
-        if !self.clocks.has_had_region_majority() {
-            // All the clocks that this node has reached may be ahead, so dispute every expiry.
-            return Some(ClockOrigin::UNKNOWN);
-        }
-        // This node keeps the time with which it started, so its own system clock may know better by now.
-        self.clocks.dissent(self.live_peers().chain([self.config.me]))
-    }
+/// The cluster clock to publish in the view.
+pub(super) fn cluster_clock(cx: &Shared) -> ClusterClock {
+    let is_awaited = |peer: NodeId| {
+        peer != cx.config.me
+            && !cx.time.clocks.has_measured(peer)
+            && !cx.peers.suspected.contains_key(&peer)
+    };
+    let is_checked = cx.time.clocks.has_had_majority() || !members(cx).any(is_awaited);
+    ClusterClock { origin: cx.time.clocks.origin(), is_checked }
+}
 
-    /// Whether this node has heard the clocks of only a minority of the members since it started.
-    pub(super) fn has_reached_only_minority(&self) -> bool {
-        let is_unknown = |peer: &NodeId| !self.clocks.has_sample(*peer);
-        !self.clocks.has_had_majority()
-            && 2 * self.live_peers().filter(is_unknown).count() > self.live_peers().count()
+/// See [`View::dissenting_clock`](crate::ring::view::View).
+pub(super) fn clock_dissent(cx: &Shared) -> Option<ClockOrigin> {
+    if !has_reached_only_minority(cx) {
+        return cx.time.clocks.dissent(cx.live_peers());
     }
+    if !cx.time.clocks.has_had_region_majority() {
+        // All the clocks that this node has reached may be ahead, so dispute every expiry.
+        return Some(ClockOrigin::UNKNOWN);
+    }
+    // This node keeps the time with which it started, so its own system clock may know better by now.
+    cx.time.clocks.dissent(cx.live_peers().chain([cx.config.me]))
+}
 
-    pub(super) fn live_peers(&self) -> impl Iterator<Item = NodeId> {
-        self.members()
-            .filter(|node| *node != self.config.me && !self.disk.facts.dead.contains(node))
-    }
+/// Whether this node has heard the clocks of only a minority of the members since it started.
+pub(super) fn has_reached_only_minority(cx: &Shared) -> bool {
+    let is_unknown = |peer: &NodeId| !cx.time.clocks.has_sample(*peer);
+    !cx.time.clocks.has_had_majority()
+        && 2 * cx.live_peers().filter(is_unknown).count() > cx.live_peers().count()
+}
 
-    /// The members of this node's region. Empty if this node is not a member.
-    fn region_members(&self) -> Vec<NodeId> {
-        let Some(ring) = self.ring_as_member() else { return Vec::new() };
-        let region = ring.region_of(self.config.me);
-        self.members().filter(|&node| ring.region_of(node) == region).collect()
-    }
+/// The members of this node's region. Empty if this node is not a member.
+fn region_members(cx: &Shared) -> Vec<NodeId> {
+    let Some(ring) = cx.ring_as_member() else { return Vec::new() };
+    let region = ring.region_of(cx.config.me);
+    members(cx).filter(|&node| ring.region_of(node) == region).collect()
+}
 
-    fn members(&self) -> impl Iterator<Item = NodeId> {
-        self.facts.ring().into_iter().flat_map(|ring| ring.members.keys().copied())
-    }
+pub(super) fn members(cx: &Shared) -> impl Iterator<Item = NodeId> {
+    cx.facts.ring().into_iter().flat_map(|ring| ring.members.keys().copied())
 }

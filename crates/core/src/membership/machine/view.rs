@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::Membership;
+use super::join::Joiner;
+use super::shared::Shared;
+use super::{moving, time};
 use crate::feature::DataFormat;
 use crate::identity::NodeId;
 use crate::membership::effect::MembershipEffect;
@@ -22,40 +24,34 @@ pub(super) struct PublishedView {
 }
 
 impl PublishedView {
-    pub(super) fn common_format(&self) -> Option<DataFormat> {
-        self.view.as_ref().map(|view| view.common_format)
-    }
-}
-
-impl Membership {
     /// Publishes the view if it has changed. The ring, buckets and moves are published only once they are
     /// durable.
-    pub(super) fn publish_view(&mut self) {
-        let addresses_changed = self.update_addresses();
-        let hints_in_place = self.are_hints_in_place();
+    pub(super) fn publish(&mut self, joiner: &Joiner, cx: &mut Shared) {
+        let addresses_changed = self.update_addresses(cx);
+        let hints_in_place = moving::are_hints_in_place(cx);
         let view = View {
-            me: self.config.me,
-            ring: self.disk.facts.ring.clone(),
-            region: self.own_region(),
-            suspected: Arc::clone(&self.peers.suspected),
-            buckets: Arc::clone(&self.disk.facts.buckets),
-            lifecycles: Arc::clone(&self.disk.facts.lifecycles),
-            access: Arc::clone(&self.disk.facts.access),
-            transition: self.disk.facts.transition.clone(),
-            dead: self.dead_for_view(),
+            me: cx.config.me,
+            ring: cx.disk.facts.ring.clone(),
+            region: own_region(cx),
+            suspected: Arc::clone(&cx.peers.suspected),
+            buckets: Arc::clone(&cx.disk.facts.buckets),
+            lifecycles: Arc::clone(&cx.disk.facts.lifecycles),
+            access: Arc::clone(&cx.disk.facts.access),
+            transition: cx.disk.facts.transition.clone(),
+            dead: self.dead_for_view(joiner, cx),
             hints_in_place,
-            uses_types: self.facts.facts().uses_types,
-            feature_levels: Arc::clone(&self.peers.older_versions),
-            format: self.disk.facts.format,
-            common_format: self.common_format(),
-            clock: self.cluster_clock(),
-            system_clocks: Some(Arc::clone(self.clocks.measurements())),
-            dissenting_clock: self.clock_dissent(),
-            has_reached_only_minority: self.has_reached_only_minority(),
-            set_back_from: self.set_back_from,
-            clock_lag: self.clocks.lag(self.live_peers()),
+            uses_types: cx.facts.facts().uses_types,
+            feature_levels: Arc::clone(&cx.peers.older_versions),
+            format: cx.disk.facts.format,
+            common_format: self.common_format(cx),
+            clock: time::cluster_clock(cx),
+            system_clocks: Some(Arc::clone(cx.time.clocks.measurements())),
+            dissenting_clock: time::clock_dissent(cx),
+            has_reached_only_minority: time::has_reached_only_minority(cx),
+            set_back_from: cx.time.set_back_from,
+            clock_lag: cx.time.clocks.lag(cx.live_peers()),
         };
-        let same_view = match &self.published.view {
+        let same_view = match &self.view {
             Some(last_view) => views_equal(last_view, &view),
             None => false,
         };
@@ -63,40 +59,24 @@ impl Membership {
             return;
         }
         let view = Arc::new(view);
-        self.published.view = Some(Arc::clone(&view));
-        let addresses = Arc::clone(&self.published.addresses);
-        self.out.push(MembershipEffect::Publish { view, addresses });
-    }
-
-    /// This node's region in the durable rings. A node that is in neither uses its configured region. Without one,
-    /// it can only be sure if the cluster has never had a second region.
-    fn own_region(&self) -> RegionId {
-        let Some(ring) = &self.disk.facts.ring else { return RegionId::FIRST };
-        let previous = self.disk.facts.transition.as_deref().map(Transition::from);
-        let region =
-            [ring].into_iter().chain(previous).find_map(|ring| ring.region_of(self.config.me));
-        let configured = || match (&self.config.region, &ring.regions[..]) {
-            (Some(name), _) => ring.find_region(name),
-            (None, [only]) if only.removals.is_none() => Some(only.id),
-            (None, _) => None,
-        };
-        region.or_else(configured).unwrap_or(RegionId::NONE)
+        self.view = Some(Arc::clone(&view));
+        let addresses = Arc::clone(&self.addresses);
+        cx.out.push(MembershipEffect::Publish { view, addresses });
     }
 
     /// The dead nodes to publish in the view. Includes this node if peers have reported its removal while its
     /// own ring still lists it as a member.
-    fn dead_for_view(&self) -> Arc<BTreeSet<NodeId>> {
-        let dead = &self.disk.facts.dead;
-        let me = self.config.me;
+    fn dead_for_view(&self, joiner: &Joiner, cx: &Shared) -> Arc<BTreeSet<NodeId>> {
+        let dead = &cx.disk.facts.dead;
+        let me = cx.config.me;
         let is_member =
-            self.disk.facts.ring.as_ref().is_some_and(|ring| ring.members.contains_key(&me));
+            cx.disk.facts.ring.as_ref().is_some_and(|ring| ring.members.contains_key(&me));
         // A graceful leaver is also a member of its durable ring until the new one is saved.
-        let is_expelled = is_member && self.is_removed() && !self.facts.facts().has_just_left(me);
+        let is_expelled = is_member && joiner.is_removed() && !cx.facts.facts().has_just_left(me);
         if !is_expelled || dead.contains(&me) {
             return Arc::clone(dead);
         }
-        if let Some(last_view) =
-            self.published.view.as_ref().filter(|last_view| last_view.dead.contains(&me))
+        if let Some(last_view) = self.view.as_ref().filter(|last_view| last_view.dead.contains(&me))
         {
             return Arc::clone(&last_view.dead);
         }
@@ -104,38 +84,64 @@ impl Membership {
     }
 
     /// Chooses the peers to connect to. Returns whether they or their addresses have changed.
-    fn update_addresses(&mut self) -> bool {
-        let cache_key = Some((self.disk.revision, self.peers.next_heartbeat));
-        if self.published.cache_key == cache_key {
+    fn update_addresses(&mut self, cx: &mut Shared) -> bool {
+        let cache_key = Some((cx.disk.revision, cx.peers.next_heartbeat));
+        if self.cache_key == cache_key {
             return false;
         }
-        self.published.cache_key = cache_key;
-        if self.peer_addresses().eq(self.published.addresses.iter()) {
+        self.cache_key = cache_key;
+        if peer_addresses(cx).eq(self.addresses.iter()) {
             return false;
         }
         let addresses =
-            self.peer_addresses().map(|(&node, address)| (node, address.clone())).collect();
-        self.published.addresses = Arc::new(addresses);
+            peer_addresses(cx).map(|(&node, address)| (node, address.clone())).collect();
+        self.addresses = Arc::new(addresses);
         true
     }
 
-    /// The peers to connect to, with their addresses.
-    fn peer_addresses(&self) -> impl Iterator<Item = (&NodeId, &String)> {
-        let nodes = self.facts.facts().nodes.iter();
-        let peers = nodes.filter(move |(node, _)| self.connects_to(**node));
-        let addresses = peers.map(|(node, fact)| (node, &fact.addresses.peer));
-        addresses.filter(|(_, address)| !address.is_empty())
+    /// The newest format that all members read. From the third on it never falls, although a ring may arrive before
+    /// the facts of its new members.
+    pub(super) fn common_format(&self, cx: &Shared) -> DataFormat {
+        // Older releases may still join a cluster of the second format.
+        let kept = self
+            .view
+            .as_ref()
+            .map(|view| view.common_format)
+            .filter(|&format| format >= DataFormat::THIRD);
+        cx.facts.facts().common_format().max(kept.unwrap_or(DataFormat::FIRST))
     }
+}
 
-    /// Whether this node keeps connections to `node`. Long-silent non-members are excluded, because their
-    /// addresses may have been reassigned.
-    fn connects_to(&self, node: NodeId) -> bool {
-        let facts = self.facts.facts();
-        let is_member = |ring: &Arc<Ring>| ring.members.contains_key(&node);
-        // Without a ring, this node can't tell who is a member.
-        let belongs = facts.ring.as_ref().is_none_or(is_member) || facts.has_just_left(node);
-        node != self.config.me && (belongs || self.peers.may_be_alive(self.now.instant, node))
-    }
+/// This node's region in the durable rings. A node that is in neither uses its configured region. Without one,
+/// it can only be sure if the cluster has never had a second region.
+fn own_region(cx: &Shared) -> RegionId {
+    let Some(ring) = &cx.disk.facts.ring else { return RegionId::FIRST };
+    let previous = cx.disk.facts.transition.as_deref().map(Transition::from);
+    let region = [ring].into_iter().chain(previous).find_map(|ring| ring.region_of(cx.config.me));
+    let configured = || match (&cx.config.region, &ring.regions[..]) {
+        (Some(name), _) => ring.find_region(name),
+        (None, [only]) if only.removals.is_none() => Some(only.id),
+        (None, _) => None,
+    };
+    region.or_else(configured).unwrap_or(RegionId::NONE)
+}
+
+/// The peers to connect to, with their addresses.
+fn peer_addresses(cx: &Shared) -> impl Iterator<Item = (&NodeId, &String)> {
+    let nodes = cx.facts.facts().nodes.iter();
+    let peers = nodes.filter(move |(node, _)| connects_to(**node, cx));
+    let addresses = peers.map(|(node, fact)| (node, &fact.addresses.peer));
+    addresses.filter(|(_, address)| !address.is_empty())
+}
+
+/// Whether this node keeps connections to `node`. Long-silent non-members are excluded, because their
+/// addresses may have been reassigned.
+fn connects_to(node: NodeId, cx: &Shared) -> bool {
+    let facts = cx.facts.facts();
+    let is_member = |ring: &Arc<Ring>| ring.members.contains_key(&node);
+    // Without a ring, this node can't tell who is a member.
+    let belongs = facts.ring.as_ref().is_none_or(is_member) || facts.has_just_left(node);
+    node != cx.config.me && (belongs || cx.peers.may_be_alive(cx.now.instant, node))
 }
 
 /// Whether two views are equal. Rings are compared by version. Buckets and users are compared by pointer,

@@ -6,67 +6,66 @@
 
 use std::sync::Arc;
 
-use super::Membership;
+use super::commit::Attempts;
+use super::disk;
+use super::shared::Shared;
 use crate::identity::NodeId;
 use crate::membership::MembershipMessage;
 use crate::membership::gossip::check_ring;
 use crate::membership::register::{AcceptorResponse, RegisterMessage};
 use crate::ring::{Ring, RingVersion};
 
-impl Membership {
-    /// Handles a message for the register that chooses the successor of `base`.
-    pub(super) fn on_register_message(
-        &mut self,
-        from: NodeId,
-        base: RingVersion,
-        message: RegisterMessage,
-    ) {
-        let Some(ring) = self.facts.ring().cloned() else { return };
-        if base > ring.version {
-            return self.sync_with(from);
-        }
-        if base < ring.version {
-            return self.send_ring(from);
-        }
-        if !ring.members.contains_key(&from)
-            || ring.dead.contains(&from)
-            || !is_valid(&ring, &message)
-        {
-            return;
-        }
-        match message {
-            RegisterMessage::Prepare { .. } | RegisterMessage::Accept { .. } => {
-                self.vote(from, &ring, &message);
-            }
-            RegisterMessage::Promise { .. }
-            | RegisterMessage::Accepted { .. }
-            | RegisterMessage::Refused { .. } => self.count_vote(from, base, message),
-        }
+/// Handles a message for the register that chooses the successor of `base`.
+pub(super) fn on_register_message(
+    from: NodeId,
+    base: RingVersion,
+    message: RegisterMessage,
+    attempts: &mut Attempts,
+    cx: &mut Shared,
+) {
+    let Some(ring) = cx.facts.ring().cloned() else { return };
+    if base > ring.version {
+        return cx.sync_with(from);
     }
+    if base < ring.version {
+        return cx.send_ring(from);
+    }
+    if !ring.members.contains_key(&from) || ring.dead.contains(&from) || !is_valid(&ring, &message)
+    {
+        return;
+    }
+    match message {
+        RegisterMessage::Prepare { .. } | RegisterMessage::Accept { .. } => {
+            vote(from, &ring, &message, cx);
+        }
+        RegisterMessage::Promise { .. }
+        | RegisterMessage::Accepted { .. }
+        | RegisterMessage::Refused { .. } => attempts.count_vote(from, base, message, cx),
+    }
+}
 
-    fn vote(&mut self, from: NodeId, ring: &Arc<Ring>, message: &RegisterMessage) {
-        // Voting overwrites the votes that chose the current ring, so that ring must be durable first.
-        if self.ring_as_member().is_none() || self.disk.ring_version() != ring.version {
-            return;
+fn vote(from: NodeId, ring: &Arc<Ring>, message: &RegisterMessage, cx: &mut Shared) {
+    // Voting overwrites the votes that chose the current ring, so that ring must be durable first.
+    if cx.ring_as_member().is_none() || cx.disk.ring_version() != ring.version {
+        return;
+    }
+    let before = cx.acceptor.votes().sequence;
+    let response = cx.acceptor.step(ring.version, message);
+    if cx.acceptor.votes().sequence != before {
+        assert_eq!(cx.acceptor.votes().base, ring.version, "a vote is for the durable ring");
+        disk::save_votes(cx);
+    }
+    let base = ring.version;
+    match response {
+        AcceptorResponse::AfterSaving(message) => {
+            let message = MembershipMessage::Register { base, message };
+            cx.send_after_votes(from, message);
         }
-        let before = self.acceptor.votes().sequence;
-        let response = self.acceptor.step(ring.version, message);
-        if self.acceptor.votes().sequence != before {
-            assert_eq!(self.acceptor.votes().base, ring.version, "a vote is for the durable ring");
-            self.save_votes();
+        AcceptorResponse::Immediate(message) => {
+            cx.send(from, MembershipMessage::Register { base, message });
         }
-        let base = ring.version;
-        match response {
-            AcceptorResponse::AfterSaving(message) => {
-                let message = MembershipMessage::Register { base, message };
-                self.send_after_votes(from, message);
-            }
-            AcceptorResponse::Immediate(message) => {
-                self.send(from, MembershipMessage::Register { base, message });
-            }
-            AcceptorResponse::Stale => self.send_ring(from),
-            AcceptorResponse::Ignored => {}
-        }
+        AcceptorResponse::Stale => cx.send_ring(from),
+        AcceptorResponse::Ignored => {}
     }
 }
 

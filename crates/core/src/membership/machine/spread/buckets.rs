@@ -7,12 +7,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::Membership;
+use super::Pushes;
 use crate::identity::NodeId;
 use crate::membership::MembershipMessage;
-use crate::membership::admin::{AdminError, AdminId, AdminResponse};
+use crate::membership::admin::{AdminError, AdminId};
 use crate::membership::facts::Facts;
 use crate::membership::machine::choice::PendingChoice;
+use crate::membership::machine::shared::Shared;
 use crate::object::BucketName;
 use crate::time::{Deadline, Instant};
 
@@ -71,117 +72,98 @@ impl RunningQuery {
     }
 }
 
-impl Membership {
+impl Pushes {
     /// Starts querying every member for its buckets.
     pub(in super::super) fn list_buckets(
         &mut self,
         requester: AdminId,
         deadline: Deadline,
         next_step: NextStep,
+        cx: &mut Shared,
     ) -> Result<(), AdminError> {
-        self.query_buckets(BucketQuery {
-            requester,
-            next_step,
-            facts: Facts::default(),
-            awaited: self.member_ring()?.members.keys().copied().collect(),
-            awaits_until: deadline.at().min(self.now.instant.after(LIST_TIMEOUT)),
-            majority_until: None,
-        });
+        self.query_buckets(
+            BucketQuery {
+                requester,
+                next_step,
+                facts: Facts::default(),
+                awaited: cx.member_ring()?.members.keys().copied().collect(),
+                awaits_until: deadline.at().min(cx.now.instant.after(LIST_TIMEOUT)),
+                majority_until: None,
+            },
+            cx,
+        );
         Ok(())
     }
 
-    pub(in super::super) fn query_buckets(&mut self, query: BucketQuery) {
-        self.pushes.last_number += 1;
-        let number = self.pushes.last_number;
+    pub(in super::super) fn query_buckets(&mut self, query: BucketQuery, cx: &mut Shared) {
+        self.last_number += 1;
+        let number = self.last_number;
         let running = RunningQuery {
             query,
             acked: BTreeSet::new(),
             asked: BTreeSet::new(),
-            answered: [self.config.me].into(),
+            answered: [cx.config.me].into(),
         };
-        self.pushes.queries.insert(number, running);
-        self.push_query(number);
+        self.queries.insert(number, running);
+        self.push_query(number, cx);
     }
 
     /// Sends a query's push to the peers that have not acknowledged it.
-    fn push_query(&mut self, number: u64) {
-        let running = &self.pushes.queries[&number];
+    fn push_query(&mut self, number: u64, cx: &mut Shared) {
+        let running = &self.queries[&number];
         let facts = Box::new(running.query.facts.clone());
-        let mut peers = self.ring_peers();
+        let mut peers = cx.ring_peers();
         peers.retain(|peer| !running.acked.contains(peer));
         for peer in peers {
-            self.send(peer, MembershipMessage::Push { number, facts: facts.clone() });
+            cx.send(peer, MembershipMessage::Push { number, facts: facts.clone() });
         }
     }
 
     /// Retries the members that have not responded.
-    pub(super) fn retry_queries(&mut self) {
-        self.pushes.queries.values_mut().for_each(|running| running.asked.clear());
-        let numbers: Vec<u64> = self.pushes.queries.keys().copied().collect();
+    pub(super) fn retry_queries(&mut self, cx: &mut Shared) {
+        self.queries.values_mut().for_each(|running| running.asked.clear());
+        let numbers: Vec<u64> = self.queries.keys().copied().collect();
         for number in numbers {
-            self.push_query(number);
+            self.push_query(number, cx);
         }
     }
 
-    /// Sends the digests that are due, and continues the requests whose queries have finished.
-    pub(super) fn advance_queries(&mut self) {
-        // A request may start another query, which a sole member finishes at once.
-        while let Some(RunningQuery { query, answered, .. }) = self.take_finished_query() {
-            let requester = query.requester;
-            match query.next_step {
-                NextStep::List => self.reply_with_buckets(requester, &answered),
-                NextStep::Drop(bucket, deadline) => {
-                    self.drop_bucket(requester, bucket, &answered, deadline);
-                }
-                NextStep::Choose(choice) => self.continue_choice(requester, *choice, answered),
-            }
-        }
+    /// Sends the digests that are due.
+    pub(super) fn send_due_digests(&mut self, cx: &mut Shared) {
         let mut due = BTreeSet::new();
-        for RunningQuery { acked, asked, answered, .. } in self.pushes.queries.values_mut() {
+        for RunningQuery { acked, asked, answered, .. } in self.queries.values_mut() {
             due.extend(acked.difference(answered).copied().filter(|&node| asked.insert(node)));
         }
         for node in due {
-            let mut digest = self.facts.digest();
+            let mut digest = cx.facts.digest();
             // A member whose facts match the digest wouldn't respond.
             digest.staged = !digest.staged;
-            self.send(node, MembershipMessage::Digest(digest));
+            cx.send(node, MembershipMessage::Digest(digest));
         }
     }
 
-    fn take_finished_query(&mut self) -> Option<RunningQuery> {
-        for RunningQuery { query, .. } in self.pushes.queries.values_mut() {
-            if self.now.instant >= query.awaits_until {
+    /// Removes a finished query. Also returns the members that have answered it.
+    pub(in super::super) fn take_finished_query(
+        &mut self,
+        cx: &mut Shared,
+    ) -> Option<(BucketQuery, BTreeSet<NodeId>)> {
+        for RunningQuery { query, .. } in self.queries.values_mut() {
+            if cx.now.instant >= query.awaits_until {
                 query.awaited.clear();
             }
         }
-        let mut queries = self.pushes.queries.iter();
-        let (&number, _) = queries.find(|(_, running)| self.is_query_finished(running))?;
-        self.pushes.queries.remove(&number)
+        let mut queries = self.queries.iter();
+        let (&number, _) = queries.find(|(_, running)| self.is_query_finished(running, cx))?;
+        self.queries.remove(&number).map(|running| (running.query, running.answered))
     }
 
-    fn is_query_finished(&self, RunningQuery { query, answered, .. }: &RunningQuery) -> bool {
-        let needs_majority = query.majority_until.is_some_and(|until| self.now.instant < until);
-        query.awaited.difference(answered).all(|&node| self.is_down(node))
-            && (!needs_majority || self.is_majority(answered))
-    }
-
-    /// Whether `nodes` include a majority of the members, and this node is one.
-    pub(in super::super) fn is_majority(&self, nodes: &BTreeSet<NodeId>) -> bool {
-        self.ring_as_member().is_some_and(|ring| {
-            ring.members.keys().filter(|node| nodes.contains(node)).count() >= ring.majority()
-        })
-    }
-
-    fn reply_with_buckets(&mut self, requester: AdminId, answered: &BTreeSet<NodeId>) {
-        let facts = self.facts.facts();
-        let buckets = facts
-            .buckets
-            .iter()
-            .filter_map(|(name, fact)| Some((name.clone(), fact.properties(facts.ring.as_ref()?))));
-        let response = AdminResponse::Buckets {
-            buckets: buckets.collect(),
-            unreachable: self.missing_members(answered),
-        };
-        self.reply(requester, Ok(response));
+    fn is_query_finished(
+        &self,
+        RunningQuery { query, answered, .. }: &RunningQuery,
+        cx: &Shared,
+    ) -> bool {
+        let needs_majority = query.majority_until.is_some_and(|until| cx.now.instant < until);
+        query.awaited.difference(answered).all(|&node| cx.is_down(node))
+            && (!needs_majority || cx.is_majority(answered))
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::super::MAX_INLINE_BUCKETS;
+use super::super::shared::MAX_INLINE_BUCKETS;
 use super::world::{World, assert_nothing_planned, assert_refused, id};
 use crate::bucket::{MutableProperties, PropertyGroup};
 use crate::membership::MembershipMessage;

@@ -402,7 +402,7 @@ impl World {
     }
 
     pub(super) fn facts(&self, node: NodeId) -> &Facts {
-        self.nodes[&node].machine.as_ref().expect("the node is up").facts.facts()
+        self.nodes[&node].machine.as_ref().expect("the node is up").shared.facts.facts()
     }
 
     /// Whether the node knows that it was removed from the ring.
