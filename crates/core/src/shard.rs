@@ -8,7 +8,7 @@
 //! state (`shared`) for the duration of a step.
 //!
 //! ```text
-//! routing   cold, requests, deletes, messages, serve, status, control, background
+//! routing   cold, requests, deletes, messages, serve, status, control, background, jobs
 //! parts     commands, strong, tasks (with collect and transfer), handoff, scrub, expiry, inspection, rounds, witness,
 //!           probing, parking, copying
 //! ```
@@ -24,6 +24,7 @@ mod deletes;
 mod expiry;
 mod handoff;
 mod inspection;
+mod jobs;
 mod messages;
 mod parking;
 mod probing;
@@ -46,7 +47,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::after_sync::AfterSync;
-use self::background::WorkKind;
 use self::commands::CommandQueues;
 use self::expiry::Expirer;
 use self::handoff::Handoff;
@@ -191,8 +191,8 @@ pub struct Shard {
     expirer: Expirer,
     inspections: Inspections,
     lost_rounds: LostRounds,
-    /// The kind of background work that runs first in the next budget slice.
-    first_work: WorkKind,
+    /// Decides which job runs first in the next budget slice.
+    budget_turn: usize,
 }
 
 /// The part of a shard that owns a request id. All ids come from one sequence, so an id has at most one
@@ -228,7 +228,7 @@ impl Shard {
             expirer: Expirer::new(&config),
             inspections: Inspections::default(),
             lost_rounds: LostRounds::default(),
-            first_work: WorkKind::default(),
+            budget_turn: 0,
             config,
         };
         shard.update_replica();

@@ -1,14 +1,13 @@
-//! A shard's periodic background work: deliveries, hints, trees, the scrub, exchanges and collection. It runs
-//! in small steps between requests, within a budget.
+//! Runs a shard's background `jobs` in small steps between requests, within a budget.
 //!
 //! See sections 4.6, 4.7 and 6.5 of the paper, and safety rule 20 (background budget). Tasks draw on the
-//! budget freely until one is refused, and then all of them wait for the next slice. Work kinds and hint
+//! budget freely until one is refused, and then all of them wait for the next slice. Jobs and hint
 //! owners are served round-robin, so that whichever gets the fastest acknowledgements can't starve the rest.
 
 use std::time::Duration;
 
+use super::jobs::{JOBS, Job, Wake};
 use super::rounds::request_rounds;
-use super::tasks::update_sole_partitions;
 use super::transfer::{BUSY_POLL_INTERVAL, POLL_INTERVAL};
 use crate::identity::NodeId;
 use crate::peers::budget::AllowanceChange;
@@ -16,51 +15,13 @@ use crate::peers::delivery::{Delivery, DeliveryReason};
 use crate::protocol::effect::{Effect, Scan, Timer};
 use crate::protocol::message::{ReplicateRefusal, ShardMessage};
 use crate::protocol::observe::Observation;
-use crate::protocol::store::Warmup;
-use crate::replica::Replica;
 use crate::shard::{Shard, partition_of};
-use crate::step::StepContext;
 use crate::step::{Env, Event, Phase};
 
 /// The interval between ticks if nothing is urgent.
 pub(super) const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between ticks while there is a backlog.
 const BUSY_TICK_INTERVAL: Duration = Duration::from_millis(10);
-
-/// A kind of background work.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum WorkKind {
-    #[default]
-    Hints,
-    Tasks,
-    Scrub,
-    Expiry,
-}
-
-impl WorkKind {
-    const fn next(self) -> Self {
-        match self {
-            Self::Hints => Self::Tasks,
-            Self::Tasks => Self::Scrub,
-            Self::Scrub => Self::Expiry,
-            Self::Expiry => Self::Hints,
-        }
-    }
-}
-
-/// Deletes a batch of old rows from the change logs and the key indexes. Returns whether there may be more.
-fn trim_logs_and_indexes(is_moving: bool, cx: &mut StepContext<'_>) -> bool {
-    let mut is_cached = |scan, warmup: Option<Warmup>| {
-        warmup.is_none_or(|warmup| cx.read_ahead.is_cached(scan, || warmup, cx.store, cx.out))
-    };
-    let has_logs = is_cached(Scan::ChangeLogs, cx.replica.changes.warm_trim(cx.now.wall));
-    let has_indexes = is_cached(Scan::KeyIndexes, cx.replica.key_indexes.warm_purge());
-    let Replica { changes, key_indexes, commits, .. } = cx.replica;
-    let is_trimming = !has_logs || changes.trim(cx.now, cx.store, commits, cx.out);
-    let is_purging =
-        !has_indexes || key_indexes.maintain(!is_moving, cx.now.wall, cx.store, commits, cx.out);
-    is_trimming || is_purging
-}
 
 impl Shard {
     pub(super) fn on_read_ahead(&mut self, scan: Scan, env: &mut Env<'_>) {
@@ -69,38 +30,29 @@ impl Shard {
         if self.shared.phase == Phase::Stopping {
             return;
         }
-        let request_count = self.request_count();
-        let cx = &mut self.shared.context(env);
-        let has_more = match scan {
-            Scan::Expiry => self.expirer.step(request_count, cx),
-            Scan::Scrub => self.scrubber.step(cx),
-            Scan::Hints(owner) => self.handoff.deliver_to(owner, cx),
-            Scan::Search => {
-                self.tasks.start_collection(cx);
-                false
-            }
-            Scan::Push(exchange) => {
-                self.tasks.step(exchange, Event::CapacityAvailable, cx);
-                cx.read_ahead.forget(scan);
-                false
-            }
-            // These continue with their next timer.
-            Scan::Purge
-            | Scan::Inspection
-            | Scan::HintCount
-            | Scan::ChangeLogs
-            | Scan::KeyIndexes => false,
-        };
-        if has_more {
-            cx.budget.request_wake();
+        if self.run_jobs(JOBS, Wake::ReadAhead(scan), env) {
+            self.shared.budget.request_wake();
         }
+    }
+
+    /// Returns whether any job has more work waiting.
+    fn run_jobs(
+        &mut self,
+        jobs: impl IntoIterator<Item = Job>,
+        wake: Wake,
+        env: &mut Env<'_>,
+    ) -> bool {
+        let mut has_more = false;
+        for job in jobs {
+            has_more |= (job.step)(self, wake, env);
+        }
+        has_more
     }
 
     pub(super) fn on_tick(&mut self, env: &mut Env<'_>) {
         for delivery in self.shared.deliveries.take_expired(env.now.instant) {
             self.on_delivery_finished(&delivery, Err(()), env);
         }
-        let request_count = self.request_count();
         let cx = &mut self.shared.context(env);
         cx.budget.pulls.expire(cx.now.instant);
         self.handoff.count(cx);
@@ -110,28 +62,7 @@ impl Shard {
             self.tasks.transfers.report_hints_in_place(cx);
         }
         request_rounds(|_| true, cx);
-        let sending = self.handoff.deliver(cx);
-        self.expirer.start(request_count, cx);
-        let scrubbing = self.scrubber.step(cx);
-        let is_moving = self.tasks.transfers.is_moving();
-        let dropping = !is_moving && self.drop_handed_over(env);
-        self.update_log_coverage(env);
-        let cx = &mut self.shared.context(env);
-        let trimming = trim_logs_and_indexes(is_moving, cx);
-        self.tasks.notify_all(&Event::CapacityAvailable, cx);
-        update_sole_partitions(cx);
-        self.tasks.start_due(cx);
-        if cx.view.transition.as_ref().is_some_and(|transition| !transition.is_marked_settled()) {
-            // Repeat the report, in case an earlier one was dropped by a full queue.
-            self.tasks.transfers.report_progress(cx.view, cx.out);
-        }
-        let inspecting = self.inspections.step(cx);
-        let has_more = inspecting
-            || scrubbing
-            || sending
-            || dropping
-            || trimming
-            || !self.handoff.is_counted();
+        let has_more = self.run_jobs(JOBS, Wake::Tick, env);
         let interval = if has_more { BUSY_TICK_INTERVAL } else { TICK_INTERVAL };
         env.out.push(Effect::SetTimer { at: env.now.instant.after(interval), timer: Timer::Tick });
     }
@@ -142,30 +73,10 @@ impl Shard {
         if !self.tasks.transfers.is_moving() {
             return;
         }
-        // A replica can't be compared without a tree.
-        let scrubbing = self.shared.replica.trees.is_any_missing()
-            && self.scrubber.step(&mut self.shared.context(env));
-        let dropping = self.drop_handed_over(env);
+        let has_more = self.run_jobs(JOBS, Wake::Move, env);
+        let interval = if has_more { BUSY_POLL_INTERVAL } else { POLL_INTERVAL };
         let cx = &mut self.shared.context(env);
-        if self.handoff.is_counted() {
-            self.tasks.transfers.report_hints_in_place(cx);
-        }
-        self.tasks.start_exchanges(cx);
-        let interval = if scrubbing || dropping { BUSY_POLL_INTERVAL } else { POLL_INTERVAL };
         cx.set_timer(cx.now.instant.after(interval), Timer::Move);
-    }
-
-    /// Deletes a batch of data that has been handed over to enough new owners. Returns whether there is more
-    /// to delete.
-    fn drop_handed_over(&mut self, env: &mut Env<'_>) -> bool {
-        let released = self.tasks.transfers.start_drops(&self.shared.view);
-        for &partition in &released {
-            self.tasks.cancel(partition);
-        }
-        if !released.is_empty() {
-            self.update_replica();
-        }
-        self.tasks.transfers.drop_handed_over(&mut self.shared.context(env))
     }
 
     /// Completes the delivery that matches a response. Returns `false` if there is no match.
@@ -214,28 +125,14 @@ impl Shard {
 
     /// Resumes background work when the next budget slice becomes available.
     pub(super) fn on_budget(&mut self, env: &mut Env<'_>) {
-        let request_count = self.request_count();
-        let cx = &mut self.shared.context(env);
-        cx.budget.on_wake();
-        let first = self.first_work;
-        self.first_work = first.next();
-        let mut has_more = false;
-        for work in std::iter::successors(Some(first), |work| {
-            Some(work.next()).filter(|next| *next != first)
-        }) {
-            has_more |= match work {
-                WorkKind::Hints => self.handoff.resume(cx),
-                WorkKind::Scrub => self.scrubber.step(cx),
-                WorkKind::Expiry => self.expirer.step(request_count, cx),
-                WorkKind::Tasks => {
-                    self.tasks.notify_all(&Event::CapacityAvailable, cx);
-                    self.tasks.start_due(cx);
-                    false
-                }
-            };
-        }
-        if has_more {
-            cx.budget.request_wake();
+        self.shared.budget.on_wake();
+        // Backwards, since a tick favours the first jobs.
+        let jobs = JOBS.into_iter().rev().filter(|job| job.shares_budget);
+        let count = jobs.clone().count();
+        let turns = jobs.cycle().skip(self.budget_turn + count - 1).take(count);
+        self.budget_turn = (self.budget_turn + 1) % count;
+        if self.run_jobs(turns, Wake::Budget, env) {
+            self.shared.budget.request_wake();
         }
     }
 
