@@ -191,6 +191,13 @@ pub struct PlanDocument {
     pub warnings: Vec<String>,
 }
 
+impl PlanDocument {
+    /// Splits the warnings into those about lost data, and the others.
+    pub fn dangers_and_warnings(&self) -> (Vec<&String>, Vec<&String>) {
+        self.warnings.iter().partition(|warning| warning.starts_with("DANGER"))
+    }
+}
+
 /// A staged change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PlanChange {

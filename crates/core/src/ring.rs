@@ -13,6 +13,7 @@ mod assign;
 mod bucket_limit;
 mod cache;
 mod changes;
+mod danger;
 mod flow;
 mod ideals;
 mod input;
@@ -34,6 +35,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use bucket_limit::BucketLimit;
 pub use cache::RingCache;
+pub use danger::Danger;
 pub use plan::{Change, Move, Plan, PlanError, plan, plan_with_shards};
 pub use regions::{InvalidRegionName, Region, RegionId};
 pub use replicas::{MAX_REPLICAS, ReplicaHistory, check_buckets};

@@ -26,8 +26,8 @@ pub(super) async fn run(connection: Connection) -> CommandResult {
         )?;
         return Ok(Exit::Success);
     }
-    let (dangers, warnings): (Vec<&String>, Vec<&String>) =
-        plan.warnings.iter().partition(|warning| warning.starts_with("DANGER"));
+    plan.members.sort_by(|a, b| natural_order(&a.name, &b.name));
+    let (dangers, warnings) = plan.dangers_and_warnings();
     for danger in dangers {
         output::line(&format!("{danger}\n"))?;
     }
@@ -36,7 +36,6 @@ pub(super) async fn run(connection: Connection) -> CommandResult {
     }
     output::line("")?;
     let mut table = output::table(["name", "share before", "share after"]);
-    plan.members.sort_by(|a, b| natural_order(&a.name, &b.name));
     for member in &plan.members {
         let (before, after) = (member.share_before, member.share_after);
         table.add_row([member.name.clone(), output::percent(before), output::percent(after)]);

@@ -15,7 +15,7 @@ use crate::bucket::{
 use crate::identity::NodeId;
 use crate::membership::facts::Addresses;
 use crate::object::BucketName;
-use crate::ring::{Plan, PlanError, Ring, RingVersion, StagedChange, Weight};
+use crate::ring::{Danger, Plan, PlanError, Ring, RingVersion, StagedChange, Weight};
 
 /// Matches an operator's request with its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -182,10 +182,9 @@ pub enum AdminError {
         chosen: RingVersion,
     },
     /// Data would be lost, and the operator has not allowed that.
-    #[error("{}. If you accept that, name the nodes to give up: `--give-up {}`, or \"give_up\": [{}]", dangers.join(". "), names.join(","), quoted(names))]
+    #[error("{}. If you accept that, name the nodes to give up: `--give-up {}`, or \"give_up\": [{}]", sentences(dangers), names.join(","), quoted(names))]
     Danger {
-        /// Warnings that describe the data loss.
-        dangers: Vec<String>,
+        dangers: Vec<Danger>,
         /// The members whose data would be lost.
         names: Vec<String>,
     },
@@ -291,6 +290,10 @@ fn stale_message(requested: RingVersion, current: &Plan) -> String {
 
 fn nodes_run(names: &[String]) -> String {
     format!("{} {}", names.join(", "), if names.len() == 1 { "runs" } else { "run" })
+}
+
+fn sentences(dangers: &[Danger]) -> String {
+    dangers.iter().map(Danger::to_string).collect::<Vec<_>>().join(". ")
 }
 
 fn quoted(names: &[String]) -> String {

@@ -16,7 +16,7 @@ use super::positions;
 use super::warnings::{cluster_warnings, region_warnings, shard_warnings};
 use crate::identity::NodeId;
 use crate::lifecycle::Databases;
-use crate::ring::{MAX_REPLICAS, Ring, RingCache, RingVersion, ShardCounts, StagedChange};
+use crate::ring::{Danger, MAX_REPLICAS, Ring, RingCache, RingVersion, ShardCounts, StagedChange};
 use crate::token::Partition;
 
 /// A staged change, and the node that it applies to.
@@ -43,9 +43,9 @@ pub struct Plan {
     pub ring: Ring,
     pub changes: Vec<Change>,
     pub moves: Vec<Move>,
-    /// Warnings for the operator to read before committing, such as zones that give no protection. Those
-    /// starting with `DANGER` come first.
+    /// Warnings for the operator to read before committing, such as zones that give no protection.
     pub warnings: Vec<String>,
+    pub dangers: Vec<Danger>,
     /// Members whose removal would lose data. The commit must list them explicitly.
     pub give_up: BTreeSet<NodeId>,
 }
@@ -177,7 +177,14 @@ pub fn plan_with_shards(
         let shard_warnings = shard_warnings(part, shards, priority).into_iter();
         warnings.extend(shard_warnings.map(|warning| with_region(&region.name, warning)));
     }
-    Ok(Plan { ring: next, changes: changes.to_vec(), moves, warnings, give_up: BTreeSet::new() })
+    Ok(Plan {
+        ring: next,
+        changes: changes.to_vec(),
+        moves,
+        warnings,
+        dangers: Vec::new(),
+        give_up: BTreeSet::new(),
+    })
 }
 
 /// One region's part of a plan.

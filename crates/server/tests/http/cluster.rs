@@ -63,6 +63,7 @@ fn plan() -> Plan {
         changes: vec![Change { node: NEW, change: join }],
         moves: vec![Move { partition: Partition::new(3), to: NEW, from: Some(ME) }],
         warnings: vec!["all in one zone".to_owned()],
+        dangers: Vec::new(),
         give_up: BTreeSet::new(),
     }
 }

@@ -26,7 +26,7 @@ use crate::membership::MembershipMessage;
 use crate::membership::admin::{AdminError, AdminId, AdminResponse, PlanDigest};
 use crate::membership::facts::{ChangeFacts, Facts};
 use crate::membership::register::{Proposer, ProposerStep, RegisterMessage};
-use crate::ring::{Plan, Ring, RingVersion, StagedChange};
+use crate::ring::{Danger, Plan, Ring, RingVersion, StagedChange};
 use crate::time::{Deadline, Instant};
 
 /// How long to wait for votes before the first retry.
@@ -93,7 +93,7 @@ impl Membership {
         if moving::is_change_in_progress(&self.shared) {
             return self.commit_while_moving(id, &plan, accepted_losses, deadline);
         }
-        check_data_loss(&plan.give_up, &plan.warnings, accepted_losses, &self.shared)?;
+        check_data_loss(&plan.give_up, &plan.dangers, accepted_losses, &self.shared)?;
         let requester = Requester { id, deadline, proposed_ring: Arc::new(plan.ring) };
         self.attempts.propose_for(requester, &mut self.shared)
     }
@@ -340,7 +340,7 @@ pub(super) fn check_give_up(
 
 fn check_data_loss(
     give_up: &BTreeSet<NodeId>,
-    dangers: &[String],
+    dangers: &[Danger],
     accepted_losses: &BTreeSet<String>,
     cx: &Shared,
 ) -> Result<(), AdminError> {
@@ -350,9 +350,8 @@ fn check_data_loss(
     if give_up.iter().all(is_accepted) {
         return Ok(());
     }
-    let dangers = dangers.iter().filter(|text| text.starts_with("DANGER")).cloned().collect();
     let names = give_up.iter().map(|&node| cx.name_of(node)).collect();
-    Err(AdminError::Danger { dangers, names })
+    Err(AdminError::Danger { dangers: dangers.to_vec(), names })
 }
 
 /// The error for a request that must wait for the change in progress.

@@ -18,7 +18,7 @@ use crate::membership::staging;
 use crate::ring::transfer::cancel;
 use crate::ring::view::Suspicion;
 use crate::ring::{
-    Change, Plan, PlanError, Ring, StageSlot, StagedChange, check_buckets, plan_with_shards,
+    Change, Danger, Plan, PlanError, Ring, StageSlot, StagedChange, check_buckets, plan_with_shards,
 };
 use crate::token::Partition;
 
@@ -40,8 +40,14 @@ pub(super) fn plan(cx: &Shared) -> Result<Plan, AdminError> {
     warnings.extend(conflicts.map(|(node, old)| name_conflict_warning(node, old, cx)));
     if included.is_empty() {
         let ring = Ring { version: ring.version.next(), ..Ring::clone(ring) };
-        let (moves, give_up) = (Vec::new(), BTreeSet::new());
-        return Ok(Plan { ring, changes: included, moves, warnings, give_up });
+        return Ok(Plan {
+            ring,
+            changes: included,
+            moves: Vec::new(),
+            warnings,
+            dangers: Vec::new(),
+            give_up: BTreeSet::new(),
+        });
     }
     let facts = cx.facts.facts();
     check_replacements(ring, &included, cx)?;
@@ -49,12 +55,8 @@ pub(super) fn plan(cx: &Shared) -> Result<Plan, AdminError> {
     plan.warnings.extend(check_buckets(&facts.buckets, ring, &plan.ring)?);
     let known_dead = cx.facts.facts().dead();
     let dead = plan.ring.dead.difference(&known_dead).copied().collect();
-    let (give_up, dangers) = assess_data_loss(&dead, cx);
-    plan.give_up = give_up;
-    plan.warnings.splice(
-        0..0,
-        dangers.into_iter().chain(absent::down_member_warnings(ring, &plan.ring, cx)),
-    );
+    (plan.give_up, plan.dangers) = assess_data_loss(&dead, cx);
+    plan.warnings.splice(0..0, absent::down_member_warnings(ring, &plan.ring, cx));
     plan.warnings.extend(warnings);
     let all_dead = &dead | &known_dead;
     if moving::active_transition(cx)
@@ -211,40 +213,28 @@ pub(super) fn name_conflicts(cx: &Shared) -> impl Iterator<Item = (NodeId, NodeI
 }
 
 /// Assesses the impact of declaring these nodes dead. Returns the nodes whose data would be lost, and
-/// warnings for the operator.
+/// the reasons.
 pub(super) fn assess_data_loss(
     dead: &BTreeSet<NodeId>,
     cx: &Shared,
-) -> (BTreeSet<NodeId>, Vec<String>) {
+) -> (BTreeSet<NodeId>, Vec<Danger>) {
     let mut give_up = BTreeSet::new();
     let mut dangers = Vec::new();
     for &node in dead.iter().filter(|node| cx.is_up(**node)) {
         let name = cx.name_of(node);
         give_up.insert(node);
-        dangers.push(format!(
-            "DANGER: {name} is up, but this shuts it out before it has handed over its data. \
-             Data that only it has will be lost. To let it hand over first: `stator cluster \
-             discard`, then `stator cluster leave {name}`"
-        ));
+        dangers.push(Danger::RunningNode { name });
     }
     let (holders, partitions) = sole_holders(dead, cx);
     if partitions > 0 {
         let names: Vec<String> = holders.iter().map(|&node| cx.name_of(node)).collect();
-        let names = names.join(", ");
         give_up.extend(holders);
-        dangers.push(format!(
-            "DANGER: the only copies of {partitions} partitions are on {names}: all data in \
-             them will be lost. If one of these nodes can be started again, start it and let \
-             it hand over first"
-        ));
+        dangers.push(Danger::OnlyCopies { partitions, names });
     }
     let partitions = count_lost_majorities(dead, cx);
     if partitions > 0 {
         give_up.extend(dead);
-        dangers.push(format!(
-            "DANGER: this removes a majority of the owners of {partitions} partitions: their strong keys may \
-             lose acknowledged writes, and a lock may be held twice"
-        ));
+        dangers.push(Danger::LostMajority { partitions });
     }
     (give_up, dangers)
 }

@@ -105,7 +105,12 @@ pub(super) fn document(
         partitions: moving_partitions(plan, view),
         bytes: plan.moves.len() as u64 * replica_bytes,
         seconds: view.ring.as_deref().map_or(0, |old_ring| duration(old_ring).as_secs()),
-        warnings: plan.warnings.iter().map(ToString::to_string).collect(),
+        warnings: plan
+            .dangers
+            .iter()
+            .map(ToString::to_string)
+            .chain(plan.warnings.clone())
+            .collect(),
     }
 }
 

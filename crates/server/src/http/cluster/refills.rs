@@ -8,7 +8,7 @@ use stator_core::coordinator::availability::Availability;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminError, AdminRequest, AdminResponse};
 use stator_core::ring::view::{Suspicion, View};
-use stator_core::ring::{Plan, StagedChange};
+use stator_core::ring::{Danger, Plan, StagedChange};
 use stator_core::token::Partition;
 
 use super::availability::unreadable_replicas;
@@ -18,7 +18,7 @@ use crate::http::query::ADMIN_TIMEOUT;
 use crate::http::{node, peer};
 
 /// Describes the data that may be lost with the `dead` nodes, if there is any.
-async fn danger(api: &ApiState, dead: &BTreeSet<NodeId>) -> Result<Option<String>, Problem> {
+async fn danger(api: &ApiState, dead: &BTreeSet<NodeId>) -> Result<Option<Danger>, Problem> {
     let view = api.backend.view();
     let Some(ring) = view.ring.as_ref().filter(|_| !dead.is_empty()) else { return Ok(None) };
     let cluster = peer::cluster(api).await?;
@@ -41,10 +41,7 @@ async fn danger(api: &ApiState, dead: &BTreeSet<NodeId>) -> Result<Option<String
         unreachable: BTreeSet::new(),
     };
     let partitions = availability.count_lost_refills(dead);
-    Ok((partitions > 0).then(|| format!(
-        "DANGER: other owners of {partitions} partitions have lost their stores or don't respond, and may need the nodes that this \
-         removes: acknowledged writes may be lost, or all data in them. If any of these nodes can be reached again, wait for that"
-    )))
+    Ok((partitions > 0).then_some(Danger::UnfinishedRefill { partitions }))
 }
 
 /// Whether the ring has several regions, or had before the change in progress.
@@ -58,7 +55,7 @@ pub(in crate::http) async fn add_danger(api: &ApiState, plan: &mut Plan) -> Resu
     let dead = &plan.ring.dead - &api.backend.view().dead;
     let Some(danger) = danger(api, &dead).await? else { return Ok(false) };
     plan.give_up.extend(dead);
-    plan.warnings.insert(0, danger);
+    plan.dangers.insert(0, danger);
     Ok(true)
 }
 
@@ -81,8 +78,7 @@ pub(in crate::http) async fn check_commit(
     if !add_danger(api, &mut plan).await? {
         return Ok(());
     }
-    plan.warnings.retain(|warning| warning.starts_with("DANGER"));
-    require_consent(&view, &plan.give_up, plan.warnings, accepted)
+    require_consent(&view, &plan.give_up, plan.dangers, accepted)
 }
 
 /// Like [`check_commit`], for a forced recovery. With one region, `force` itself accepts that loss.
@@ -128,16 +124,15 @@ async fn check_dead(
             && owners.iter().all(|owner| dead.contains(owner) || view.dead.contains(owner))
     };
     let orphans = ring.partitions.all().filter(is_orphaned).count();
-    let no_copy = (orphans > 0)
-        .then(|| format!("DANGER: no other node has a complete copy of {orphans} partitions"));
-    let dangers: Vec<String> = no_copy.into_iter().chain(danger(api, dead).await?).collect();
+    let no_copy = (orphans > 0).then_some(Danger::NoCompleteCopy { partitions: orphans });
+    let dangers: Vec<Danger> = no_copy.into_iter().chain(danger(api, dead).await?).collect();
     if dangers.is_empty() { Ok(()) } else { require_consent(&view, dead, dangers, accepted) }
 }
 
 fn require_consent(
     view: &View,
     nodes: &BTreeSet<NodeId>,
-    dangers: Vec<String>,
+    dangers: Vec<Danger>,
     accepted: &BTreeSet<String>,
 ) -> Result<(), Problem> {
     let names: Vec<String> = nodes.iter().map(|&id| node::name_of(view, id)).collect();

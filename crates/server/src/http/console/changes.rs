@@ -114,20 +114,15 @@ fn plan_panel(cluster: &ClusterStatus, plan: &Result<Option<Plan>, String>) -> M
                     @for warning in &plan.warnings { p class="warn" { (format::prose(warning)) } }
                 },
                 Ok(Some(plan)) => {
-                    @for danger in dangers(plan) { p class="warn" role="alert" { strong { (format::prose(danger)) } } }
+                    @for danger in &plan.dangers { p class="warn" role="alert" { strong { (format::prose(&danger.to_string())) } } }
                     ul class="plain" { @for change in &plan.changes { li { (describe_change(cluster, plan, change)) } } }
                     p { "Ring " (plan.version().0) " would move " strong { (plan.moves.len()) } " replicas." }
-                    @for warning in plan.warnings.iter().skip(dangers(plan).count()) { p class="warn" { (format::prose(warning)) } }
+                    @for warning in &plan.warnings { p class="warn" { (format::prose(warning)) } }
                     (shares(cluster, plan))
                 },
             }
         }
     }
-}
-
-/// The leading `DANGER` warnings, which name the data that a commit would lose.
-fn dangers(plan: &Plan) -> impl Iterator<Item = &String> {
-    plan.warnings.iter().take_while(|warning| warning.starts_with("DANGER"))
 }
 
 fn describe_change(cluster: &ClusterStatus, plan: &Plan, change: &Change) -> String {

@@ -7,7 +7,7 @@ use crate::membership::MembershipMessage;
 use crate::membership::admin::{AdminError, AdminRequest, AdminResponse, AdminResult, MemberState};
 use crate::membership::effect::{MembershipInput, MembershipObservation};
 use crate::membership::facts::{Facts, StagedFact};
-use crate::ring::{Plan, RingVersion, StageSlot, StagedChange, Weight};
+use crate::ring::{Danger, Plan, RingVersion, StageSlot, StagedChange, Weight};
 use crate::time::{Stamp, WallTime};
 
 fn join_flags() -> Flags {
@@ -129,11 +129,7 @@ fn evicting_live_member_requires_give_up() {
     let mut world = World::cluster(1, 4);
     stage(&mut world, 4, StagedChange::RemoveDead);
     let current_plan = plan(&mut world, 1);
-    assert!(
-        current_plan.warnings[0].starts_with("DANGER: n4 is up"),
-        "{:?}",
-        current_plan.warnings
-    );
+    assert_eq!(current_plan.dangers, [Danger::RunningNode { name: "n4".to_owned() }]);
     assert_eq!(current_plan.give_up, [id(4)].into());
     for give_up in [&[][..], &["n3"]] {
         assert_refused(&commit(&mut world, 3, give_up), |error| is_danger(error, &["n4"]));
@@ -165,7 +161,10 @@ fn losing_only_copies_requires_give_up() {
     let result = call_n2(&mut world, AdminRequest::Stage { node: id(1), change });
     assert_eq!(result, Ok(AdminResponse::Staged));
     let current_plan = plan(&mut world, 2);
-    assert!(current_plan.warnings[0].contains("the only copies of 16 partitions are on n1"));
+    assert_eq!(
+        current_plan.dangers[0],
+        Danger::OnlyCopies { partitions: 16, names: vec!["n1".to_owned()] }
+    );
     let commit = |give_up: &[&str]| AdminRequest::Commit {
         version: RingVersion(3),
         give_up: give_up.iter().map(|&name| name.to_owned()).collect(),
