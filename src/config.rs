@@ -33,7 +33,7 @@ pub(crate) const SETTINGS: &[SettingSpec] = &[
     SettingSpec { name: "init", default: "false" },
     SettingSpec { name: "join", default: "" },
     SettingSpec { name: "advertise", default: "" },
-    SettingSpec { name: "zone", default: "default" },
+    SettingSpec { name: "zone", default: stator_core::ring::Member::NO_ZONE },
     SettingSpec { name: "region", default: "" },
     SettingSpec { name: "weight", default: "100" },
     SettingSpec { name: "peer", default: "127.0.0.1:7410" },

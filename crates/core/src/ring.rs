@@ -80,6 +80,15 @@ pub struct Member {
     pub weight: Weight,
 }
 
+impl Member {
+    /// The zone of a node that was started without one.
+    pub const NO_ZONE: &str = "default";
+
+    pub fn has_zone(&self) -> bool {
+        self.zone != Self::NO_ZONE
+    }
+}
+
 /// Marks a ring that returns partitions to their old owners ([`transfer::cancel`]). Such a ring may be
 /// unbalanced, and its lists may be short or have dead owners.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -19,6 +19,8 @@ pub(super) struct PlannedMembers {
     pub(super) replaced: BTreeMap<NodeId, NodeId>,
     /// The names of replaced nodes that rejoined under a new id after losing their `identity/`.
     pub(super) rejoined: Vec<String>,
+    /// The replacements that have named no zone, and take that of their predecessors.
+    pub(super) zone_heirs: Vec<NodeId>,
     pub(super) replicas: u8,
 }
 
@@ -32,6 +34,7 @@ impl PlannedMembers {
             dead: ring.dead.clone(),
             replaced: BTreeMap::new(),
             rejoined: Vec::new(),
+            zone_heirs: Vec::new(),
             replicas: ring.replicas,
         }
     }
@@ -54,7 +57,7 @@ enum Departure {
 /// Applies the changes in a fixed order: first joins, then new weights and zones, then departures.
 ///
 /// A replacement without a staged join inherits the old member's name, zone and weight. With a staged join,
-/// it keeps its own name and zone, but still inherits the weight unless a new weight is staged, because
+/// it keeps its own name, and its zone if it has one, but still inherits the weight unless a new weight is staged, because
 /// replacing a machine shouldn't move other members' data. A node that joins under the old member's name is
 /// treated as that member rejoining after losing its directory.
 pub(super) fn apply_changes(ring: &Ring, changes: &[Change]) -> Result<PlannedMembers, PlanError> {
@@ -66,6 +69,7 @@ pub(super) fn apply_changes(ring: &Ring, changes: &[Change]) -> Result<PlannedMe
     let mut replaced = BTreeMap::new();
     let mut dead = ring.dead.clone();
     let mut rejoined = Vec::new();
+    let mut zone_heirs = Vec::new();
     for (old, departure) in &departures {
         let old_member = members.remove(old).ok_or_else(|| not_a_member(*old))?;
         let Departure::ReplacedBy(new) = *departure else { continue };
@@ -81,12 +85,16 @@ pub(super) fn apply_changes(ring: &Ring, changes: &[Change]) -> Result<PlannedMe
             dead.insert(*old);
             rejoined.push(old_member.name.clone());
         }
-        if !joining.contains(&new) {
+        let Some(member) = members.get_mut(&new).filter(|_| joining.contains(&new)) else {
             members.insert(new, old_member);
-        } else if !reweighted.contains(&new)
-            && let Some(member) = members.get_mut(&new)
-        {
+            continue;
+        };
+        if !reweighted.contains(&new) {
             member.weight = old_member.weight;
+        }
+        if old_member.has_zone() && !member.has_zone() && !has_staged_zone(changes, new) {
+            member.zone = old_member.zone;
+            zone_heirs.push(new);
         }
     }
     if members.is_empty() {
@@ -116,7 +124,13 @@ pub(super) fn apply_changes(ring: &Ring, changes: &[Change]) -> Result<PlannedMe
     if !regions.iter().any(|region| may_stay(region.id)) {
         return Err(PlanError::NoRegionStays);
     }
-    Ok(PlannedMembers { regions, members, removed, dead, replaced, rejoined, replicas })
+    Ok(PlannedMembers { regions, members, removed, dead, replaced, rejoined, zone_heirs, replicas })
+}
+
+fn has_staged_zone(changes: &[Change], node: NodeId) -> bool {
+    changes
+        .iter()
+        .any(|staged| staged.node == node && matches!(staged.change, StagedChange::Zone(_)))
 }
 
 /// The ring's regions under their new names, followed by those that joining nodes add.

@@ -16,7 +16,9 @@ use super::positions;
 use super::warnings::{cluster_warnings, region_warnings, shard_warnings};
 use crate::identity::NodeId;
 use crate::lifecycle::Databases;
-use crate::ring::{Danger, MAX_REPLICAS, Ring, RingCache, RingVersion, ShardCounts, StagedChange};
+use crate::ring::{
+    Danger, MAX_REPLICAS, Member, Ring, RingCache, RingVersion, ShardCounts, StagedChange,
+};
 use crate::token::Partition;
 
 /// A staged change, and the node that it applies to.
@@ -153,6 +155,10 @@ pub fn plan_with_shards(
             "this replaces {name} with an empty node: data that only the old one has will be lost, \
              and if the old {name} is still running, it is shut out for good"
         )
+    }));
+    warnings.extend(membership.zone_heirs.iter().map(|node| {
+        let Member { name, zone, .. } = &membership.members[node];
+        format!("{name} has no --zone, so it takes the zone {zone} of the node that it replaces")
     }));
     let next = Ring {
         cluster: ring.cluster,

@@ -3,7 +3,7 @@
 use super::assign::Priority;
 use super::ideals::zone_total;
 use super::input::PlanInput;
-use crate::ring::{Ring, ShardCounts, ShardUtilization};
+use crate::ring::{Member, Ring, ShardCounts, ShardUtilization};
 
 /// A plan warns if the cluster can use less than this fraction of its shards.
 const MIN_SHARD_UTILIZATION: f64 = 0.8;
@@ -35,6 +35,7 @@ pub(super) fn cluster_warnings(before: &Ring, after: &Ring) -> Vec<String> {
                 .to_owned(),
         );
     }
+    warnings.extend(missing_zone_warnings(before, after));
     warnings.extend(fewer_replicas_warning(before.replicas, after.replicas));
     for region in after.regions.iter().filter(|region| before.region(region.id).is_none()) {
         warnings.push(format!(
@@ -63,6 +64,21 @@ pub(super) fn cluster_warnings(before: &Ring, after: &Ring) -> Vec<String> {
         ));
     }
     warnings
+}
+
+/// A new node without a zone counts as a zone of its own, although it probably stands in one of the others.
+fn missing_zone_warnings(before: &Ring, after: &Ring) -> impl Iterator<Item = String> {
+    let has_zones =
+        |region| after.members.values().any(|other| other.region == region && other.has_zone());
+    let new_members = after.members.iter().filter(|(node, _)| !before.members.contains_key(node));
+    let zoneless =
+        new_members.filter(move |(_, member)| !member.has_zone() && has_zones(member.region));
+    zoneless.map(|(_, Member { name, .. })| {
+        format!(
+            "{name} has no zone, so it counts as one of its own, and the loss of its real zone may take two copies: \
+             start it again with --zone"
+        )
+    })
 }
 
 /// Warns of the redundancy that is lost if `replicas` is lowered.

@@ -172,3 +172,29 @@ fn plan_removes_dead_owner_without_staged_removal() {
     let next = plan(&ring, &[]).expect("valid").ring;
     assert_eq!((next.removed, next.table), ([dead].into(), vec![vec![live]; 4]));
 }
+
+#[test]
+fn plan_warns_of_a_new_node_without_a_zone() {
+    let warns = |ring: &Ring, changes: &[Change]| {
+        let warnings = plan(ring, changes).expect("the changes are possible").warnings;
+        warnings.iter().any(|warning| warning.contains("has no zone"))
+    };
+    assert!(warns(&three_nodes(), &[join(4, Member::NO_ZONE)]));
+    assert!(!warns(&three_nodes(), &[join(4, "b")]));
+    let no_zone = change(1, StagedChange::Zone(Member::NO_ZONE.to_owned()));
+    assert!(
+        !warns(&one_node(16), &[no_zone, join(4, Member::NO_ZONE)]),
+        "the cluster has no zones"
+    );
+}
+
+#[test]
+fn replacement_without_a_zone_takes_its_predecessors() {
+    for (zone, expected) in [(Member::NO_ZONE, "a"), ("b", "b")] {
+        let changes = [join(4, zone), change(3, StagedChange::ReplaceBy(NodeId::new(4)))];
+        let next = plan(&three_nodes(), &changes).expect("the changes are possible");
+        assert_eq!(next.ring.members[&NodeId::new(4)].zone, expected);
+        let is_told = next.warnings.iter().any(|warning| warning.contains("takes the zone a"));
+        assert_eq!(is_told, zone != expected, "{:?}", next.warnings);
+    }
+}
