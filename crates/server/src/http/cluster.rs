@@ -23,12 +23,17 @@ use stator_core::membership::admin::{
 };
 use stator_core::ring::RingVersion;
 use stator_core::ring::view::View;
+use tokio::time::{Instant, sleep};
 
 use crate::http::api_state::{ApiState, SharedApi};
 use crate::http::path::Target;
 use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::query::{ADMIN_TIMEOUT, QueryParams};
 use crate::http::{body, json};
+
+/// How long a commit waits for a joining node's version, which may arrive after its request to join.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(8);
+const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// `GET /v1/cluster`.
 pub(super) async fn status(api: SharedApi, request: Request) -> HandlerResult {
@@ -208,8 +213,19 @@ impl ApiState {
         request: AdminRequest,
         timeout: Duration,
     ) -> Result<AdminResponse, Problem> {
-        let reply = self.backend.admin(request, timeout).await;
-        reply.map_err(|error| to_problem(&error, &self.backend.view()))
+        let is_commit =
+            matches!(request, AdminRequest::Commit { .. } | AdminRequest::CommitReviewed { .. });
+        let deadline = Instant::now() + VERSION_TIMEOUT.min(timeout);
+        loop {
+            match self.backend.admin(request.clone(), timeout).await {
+                Err(AdminError::VersionUnknown { .. })
+                    if is_commit && Instant::now() < deadline =>
+                {
+                    sleep(VERSION_POLL_INTERVAL).await;
+                }
+                reply => return reply.map_err(|error| to_problem(&error, &self.backend.view())),
+            }
+        }
     }
 }
 

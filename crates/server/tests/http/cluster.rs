@@ -106,6 +106,18 @@ async fn cluster_status_format_is_stable() {
 }
 
 #[tokio::test]
+async fn commit_waits_for_the_version_of_a_joining_node() {
+    let mut refusals = 0..1;
+    let fake = admin_node(move |request| {
+        let is_refused =
+            matches!(request, AdminRequest::Commit { .. }) && refusals.next().is_some();
+        is_refused.then(|| AdminError::VersionUnknown { names: vec!["n2".to_owned()] })
+    });
+    let response = Api::open(fake).await.post("/v1/cluster/commit", r#"{"version":2}"#).await;
+    assert_eq!(response.status, 202, "{}", response.text());
+}
+
+#[tokio::test]
 async fn plan_lists_changes_and_moves() {
     let response = Api::open(admin_node(|_| None)).await.get("/v1/cluster/plan").await;
     let expected = json!({

@@ -69,7 +69,16 @@ impl Membership {
                 return Ok(Some(AdminResponse::Status(status::status(&self.joiner, &self.shared))));
             }
             AdminRequest::Plan => {
-                return planning::plan(&self.shared).map(|plan| Some(AdminResponse::Plan(plan)));
+                let mut plan = planning::plan(&self.shared)?;
+                let format = self.published.common_format(&self.shared);
+                match versions::check_joiner_versions(&plan, format, &self.shared) {
+                    // The version arrives with the next heartbeat, for which a commit waits.
+                    Ok(()) | Err(AdminError::VersionUnknown { .. }) => {}
+                    Err(error) => {
+                        plan.warnings.insert(0, format!("this can't be committed: {error}"))
+                    }
+                }
+                return Ok(Some(AdminResponse::Plan(plan)));
             }
             AdminRequest::Bucket(bucket) => return find_bucket(&bucket, &self.shared).map(Some),
             // After a forced recovery, the removed nodes still have a majority of their old ring.
