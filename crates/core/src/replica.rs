@@ -27,6 +27,7 @@ mod commits;
 mod copying;
 mod damage;
 mod dropped;
+pub(crate) mod duty;
 mod expiry;
 mod garbage;
 mod key_index;

@@ -23,6 +23,7 @@ use crate::protocol::snapshot::{EncodedRow, MAX_SNAPSHOT_BYTES, MemberQuery, Mor
 use crate::protocol::status::BackgroundCounts;
 use crate::protocol::store::{ReadStore, Warmup};
 use crate::replica::Replica;
+use crate::replica::duty::Duty;
 use crate::replica::readable::ReadablePartitions;
 use crate::ring::view::View;
 use crate::routes::Routes;
@@ -110,6 +111,12 @@ impl StepContext<'_> {
         self.out.push(Effect::Send { to, message });
     }
 
+    /// Whether this node's replica of a partition is fit for a duty.
+    #[inline]
+    pub(crate) fn may_serve(&self, duty: Duty, partition: Partition) -> bool {
+        duty.is_possible(partition, self.readable, self.replica)
+    }
+
     /// Reads this node's state of an object, along with the current collection round. A replica reads its own
     /// copy; any other node merges its hints for the object.
     pub fn readable_state(
@@ -118,7 +125,7 @@ impl StepContext<'_> {
     ) -> Result<(Option<EncodedState>, CollectRound), UnknownState> {
         let Some(ring) = &self.view.ring else { return Err(UnknownState) };
         let partition = ring.partition_of(key.token());
-        if self.view.is_replica(partition) && !self.readable.contains(partition) {
+        if self.view.is_replica(partition) && !self.may_serve(Duty::Reads, partition) {
             // This node may have lost the object (safety rule 19, lost data).
             return Err(UnknownState);
         }
@@ -180,7 +187,8 @@ impl StepContext<'_> {
     /// The key's partition, if this node has a readable replica of it.
     fn readable_partition(&self, key: &ObjectKey) -> Option<Partition> {
         let partition = self.view.ring.as_ref()?.partition_of(key.token());
-        (self.view.is_replica(partition) && self.readable.contains(partition)).then_some(partition)
+        (self.view.is_replica(partition) && self.may_serve(Duty::Reads, partition))
+            .then_some(partition)
     }
 
     /// Returns the digest of [`Self::readable_state`], without reading the state if possible.

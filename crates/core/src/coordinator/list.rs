@@ -14,6 +14,7 @@ use crate::protocol::effect::Timer;
 use crate::protocol::members::IndexResponse;
 use crate::protocol::message::ShardMessage;
 use crate::protocol::request::{ListPage, ListRequest, RequestError};
+use crate::replica::duty::Duty;
 use crate::ring::Ring;
 use crate::ring::transfer::Epoch;
 use crate::time::Instant;
@@ -247,7 +248,7 @@ impl StepContext<'_> {
     pub(crate) fn may_list(&self, ring: &Ring, partition: Partition, epoch: Epoch) -> bool {
         partition.get() < ring.partitions.get()
             && self.view.is_replica(partition)
-            && self.readable.contains(partition)
+            && self.may_serve(Duty::Reads, partition)
             && self.view.refuses_read(partition, epoch).is_none()
     }
 

@@ -9,6 +9,7 @@ use crate::protocol::collect::{Candidate, CollectRequest, CollectResponse, Colle
 use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::message::{RequestId, ShardMessage};
 use crate::protocol::observe::Observation;
+use crate::replica::duty::Duty;
 use crate::replica::{Decision, Waiter};
 use crate::ring::Ring;
 use crate::step::{Event, StepContext, TaskStep};
@@ -69,7 +70,7 @@ impl Collection {
         let (owners, holders) = required_peers(partition, ring, cx.view.me);
         let is_healthy = |node: &NodeId| cx.peers.is_healthy(cx.view, cx.now.instant, *node);
         owners.iter().chain(&holders).all(is_healthy)
-            && cx.readable.contains(partition)
+            && cx.may_serve(Duty::Reads, partition)
             && cx.view.hints_in_place
             && !cx.hints.may_hold(ring.partitions, partition)
     }

@@ -14,6 +14,7 @@ use crate::protocol::effect::{Effect, Effects, Scan, Ticket};
 use crate::protocol::message::{RequestId, ShardMessage};
 use crate::repair::collect::{Collection, CollectionOutcome};
 use crate::repair::exchange::Schedule;
+use crate::replica::duty::Duty;
 use crate::replica::{Agreement, Candidates};
 use crate::step::{Phase, StepContext};
 use crate::time::{Instant, WallTime};
@@ -246,5 +247,6 @@ fn may_agree(from: NodeId, partition: Partition, cx: &StepContext<'_>) -> bool {
             && cx.phase != Phase::Stopping
             // Only owners must be readable. A fallback can remain marked unreadable if it lost its store
             // while the partition was moving away.
-&& (cx.readable.contains(partition) || !ring.owns(cx.view.me, partition)) && !cx.hints.may_hold(ring.partitions, partition)
+            && (cx.may_serve(Duty::Reads, partition) || !ring.owns(cx.view.me, partition))
+            && !cx.hints.may_hold(ring.partitions, partition)
 }

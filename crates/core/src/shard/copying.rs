@@ -4,6 +4,7 @@ use super::rounds::request_round;
 use super::shared::Shared;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::copy::{Copied, CopiedLeaves, CopyAnswer, CopyAsk, CopyRequest};
+use crate::replica::duty::Duty;
 use crate::ring::Ring;
 use crate::ring::transfer::Epoch;
 use crate::step::Env;
@@ -27,10 +28,7 @@ pub(super) fn serve_copy(
         let (epoch, round) = (Epoch::settled(version), CollectRound::default());
         return Copied { epoch, round, answer: CopyAnswer::Unready };
     };
-    let is_complete = is_open
-        && shared.readable.contains(partition)
-        && shared.replica.rounds.is_known(partition)
-        && shared.replica.quarantine.count(partition) == 0;
+    let is_complete = is_open && shared.may_serve(Duty::Backup, partition);
     // A client's number can't be trusted: rounds never fall, and strong keys' versions follow them.
     if is_complete && request.round > shared.replica.rounds.get(partition) {
         request_round(partition, |_| true, &mut shared.context(env));

@@ -7,6 +7,7 @@ use crate::object::BucketName;
 use crate::protocol::effect::{Effect, Scan};
 use crate::protocol::store::KeyRange;
 use crate::replica::StoreKey;
+use crate::replica::duty::Duty;
 use crate::step::StepContext;
 use crate::token::Partition;
 
@@ -76,12 +77,13 @@ impl Inspection {
         while let Some((partition, range)) =
             self.remaining.last().filter(|_| !self.has_key).cloned()
         {
+            let has_nothing =
+                !cx.view.has_data(ring, partition) && cx.replica.quarantine.count(partition) == 0;
             // Wait until the partition has no hints. Hints for other buckets are delivered soon, but a hint
             // for this database is refused and makes the conversion time out.
             let can_inspect = !cx.hints.may_hold(ring.partitions, partition)
                 && !cx.view.is_moving(partition)
-                && (cx.readable.contains(partition) || !cx.view.has_data(ring, partition))
-                && cx.replica.quarantine.count(partition) == 0;
+                && (cx.may_serve(Duty::Inspection, partition) || has_nothing);
             if !can_inspect || self.cost - initial_cost >= step_cost {
                 return true;
             }

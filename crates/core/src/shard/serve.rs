@@ -20,6 +20,7 @@ use crate::protocol::message::{
 };
 use crate::protocol::request::{ListPage, ListRequest};
 use crate::protocol::snapshot::{MemberQuery, MoreRows};
+use crate::replica::duty::Duty;
 use crate::replica::{Durability, MergeError, ReplicaLimits, Waiter};
 use crate::ring::RingVersion;
 use crate::ring::transfer::{Epoch, MoveLevel};
@@ -409,7 +410,7 @@ impl Shard {
         let has_no_successors = members < usize::from(ring.replicas) || ring.cancellation.is_some();
         let owned = self.shared.slot.partitions(&self.shared.view).filter(|&partition| {
             ring.owns(self.config.me, partition)
-                && self.shared.readable.contains(partition)
+                && self.shared.may_serve(Duty::Reads, partition)
                 && !(has_no_successors && self.shared.view.is_moving(partition))
         });
         let owned: BTreeSet<Partition> = owned.collect();

@@ -13,6 +13,7 @@ use crate::protocol::effect::DiskLevel;
 use crate::protocol::message::RequestIds;
 use crate::protocol::status::BackgroundCounts;
 use crate::random::Random;
+use crate::replica::duty::Duty;
 use crate::replica::readable::ReadablePartitions;
 use crate::replica::{ChangeLogs, LogSettings, Replica};
 use crate::ring::view::View;
@@ -93,6 +94,11 @@ impl Shared {
             store: env.store,
             out: env.out,
         }
+    }
+
+    /// See [`StepContext::may_serve`].
+    pub(super) fn may_serve(&self, duty: Duty, partition: Partition) -> bool {
+        duty.is_possible(partition, &self.readable, &self.replica)
     }
 
     pub(super) fn check_invariants(&self) {

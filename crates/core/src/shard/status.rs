@@ -17,6 +17,7 @@ use crate::protocol::store::Batch;
 use crate::protocol::stored::{BucketPart, PartialUsage};
 use crate::quorum::QuorumSettings;
 use crate::repair::exchange::{is_initiator, pairs};
+use crate::replica::duty::Duty;
 use crate::ring::{RegionId, Ring};
 use crate::shard::Shard;
 use crate::step::{Env, Phase};
@@ -115,7 +116,7 @@ impl Shard {
         Some(OwnCopy {
             partition,
             is_replica: self.shared.view.has_data(&ring, partition),
-            is_readable: self.shared.readable.contains(partition),
+            is_readable: self.shared.may_serve(Duty::Reads, partition),
             round: self.shared.replica.rounds.get(partition),
             state: state.map_err(|unreadable| unreadable.0),
             hints: self.shared.hints.by_owner(key, env.store).map_err(|unreadable| unreadable.0),
@@ -128,7 +129,7 @@ impl Shard {
             let scrub_stats = self.shared.replica.trees.scrub_stats(partition);
             let status = PartitionStatus {
                 root: self.shared.replica.trees.merkle(partition).map(crate::merkle::Tree::root),
-                is_readable: self.shared.readable.contains(partition),
+                is_readable: self.shared.may_serve(Duty::Reads, partition),
                 actor: self.shared.replica.actor(partition),
                 bytes: self.shared.replica.trees.bytes(partition),
                 quarantined: self.shared.replica.quarantine.count(partition) as u32,
@@ -244,7 +245,7 @@ impl Shard {
             let is_counted_here = |&partition: &Partition| {
                 let mut primaries =
                     ring.primaries(self.shared.view.region, partition, replicas).iter();
-                self.shared.readable.contains(partition)
+                self.shared.may_serve(Duty::Reads, partition)
                     && primaries.find(|node| !excluded.contains(node)) == Some(&self.config.me)
             };
             self.stored_partitions().filter(is_counted_here).collect()
@@ -298,7 +299,7 @@ impl Shard {
     fn reaches_quorums(&self, ring: &Ring, is_usable: &dyn Fn(NodeId) -> bool) -> bool {
         self.shared.slot.partitions(&self.shared.view).all(|partition| {
             let placement = self.shared.view.placement(ring, partition, None);
-            let counts_self = self.shared.readable.contains(partition)
+            let counts_self = self.shared.may_serve(Duty::Reads, partition)
                 || !placement.read_ring.owns(self.config.me, partition);
             self.reaches_quorum(placement.read_ring, partition, counts_self, is_usable)
                 && placement
@@ -353,8 +354,8 @@ impl Shard {
             && self.witness.is_open()
             && self.shared.view.is_replica(partition)
             && self.shared.view.lifecycles.check(key).is_ok()
-            && self.shared.readable.contains(partition)
-            && self.shared.replica.rounds.is_known(partition);
+            && self.shared.may_serve(Duty::Reads, partition)
+            && self.shared.may_serve(Duty::Votes, partition);
         is_serving.then(|| self.shared.replica.rounds.get(partition).0)
     }
 }

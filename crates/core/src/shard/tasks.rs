@@ -30,6 +30,7 @@ use crate::repair::exchange::{
     EXCHANGE_INTERVAL, Exchange, ExchangeMode, ExchangeOutcome, MAX_EXCHANGES, Pair,
     RETRY_INTERVAL, Schedule, is_initiator, pairs,
 };
+use crate::replica::duty::Duty;
 use crate::replica::readable::is_sole_owner;
 use crate::ring::transfer::Transition;
 use crate::ring::view::{Suspicion, View};
@@ -484,7 +485,7 @@ impl Tasks {
         let completeness = if is_released {
             // Never complete, so that the empty response proves nothing about the data.
             Completeness::Damaged
-        } else if cx.readable.contains(partition) {
+        } else if cx.may_serve(Duty::Reads, partition) {
             let has_record = cx.readable.total_losses().contains(&partition);
             match exchange::completeness(cx.replica, partition, body) {
                 Completeness::Complete => match cx.readable.shared_loss(partition, from) {

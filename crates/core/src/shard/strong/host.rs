@@ -3,6 +3,7 @@
 use crate::identity::NodeId;
 use crate::protocol::mark::Mark;
 use crate::protocol::message::RequestId;
+use crate::replica::duty::Duty;
 use crate::ring::view::View;
 use crate::shard::shared::Shared;
 use crate::shard::tasks::Tasks;
@@ -51,13 +52,12 @@ impl<'a, 'env> Host<'a, 'env> {
 
     /// Whether this node may act as an acceptor for a partition.
     pub(super) fn can_vote(&self, partition: Partition) -> bool {
-        let Shared { phase, view, readable, replica, .. } = &*self.shared;
+        let Shared { phase, view, .. } = &*self.shared;
         *phase == Phase::Running
             && self.witness.is_open()
             && view.is_replica(partition)
             && !view.dead.contains(&view.me)
-            && !readable.is_lost(partition)
-            && replica.rounds.is_known(partition)
+            && self.shared.may_serve(Duty::Votes, partition)
     }
 
     /// This store's mark, to include in a response to a peer (rule 19).
