@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use stator_core::random::Random;
 use stator_node::{Engine, Node, NodeConfig, OfflineStore, StartError, accept_loss};
 use stator_store::DiskSettings;
 use tokio::time::timeout;
@@ -30,8 +31,12 @@ fn name(number: usize) -> String {
     format!("object{number}")
 }
 
+/// Random bytes, which a table's compression leaves as they are.
 fn value(number: usize) -> Vec<u8> {
-    format!("value of {number:06}{:80}", "").into_bytes()
+    let mut seed = [0; 32];
+    seed[..8].copy_from_slice(&(number as u64).to_le_bytes());
+    let mut random = Random::from_seed(seed);
+    (0..96).map(|_| random.bits() as u8).collect()
 }
 
 /// Returns the tables under `dir` that contain `value`, each with the value's offset.
