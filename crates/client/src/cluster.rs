@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::error::ClientError;
+use crate::node::NodeReport;
 use crate::transport::{Call, Client, SERVER_TIMEOUT};
 
 pub use attention::needing_attention;
@@ -42,6 +43,29 @@ pub struct ClusterDocument {
     /// The losses that the cluster can survive, or `None` if the node doesn't report them.
     #[serde(default)]
     pub endures: Option<EnduresDocument>,
+}
+
+/// A cluster with its regions, as one node sees it.
+#[derive(Clone, Debug, Deserialize)]
+#[non_exhaustive]
+pub struct ClusterOverview {
+    /// The members and the ring.
+    #[serde(flatten)]
+    pub cluster: ClusterDocument,
+    /// The regions, oldest first. Empty if the node is too old to have any.
+    #[serde(default)]
+    pub regions: Vec<RegionDocument>,
+    /// The members' own reports, in their order, if the node was asked to collect them. `None` for a member that it
+    /// could not query.
+    #[serde(default)]
+    pub reports: Vec<Option<NodeReport>>,
+}
+
+impl ClusterOverview {
+    /// Creates an overview without reports.
+    pub const fn new(cluster: ClusterDocument, regions: Vec<RegionDocument>) -> Self {
+        Self { cluster, regions, reports: Vec::new() }
+    }
 }
 
 /// The losses that a cluster can survive, as one node sees it.
@@ -300,6 +324,19 @@ impl Client {
     /// Fetches this node's view of the cluster.
     pub async fn cluster(&self) -> Result<ClusterDocument, ClientError> {
         self.fetch_json(Call::get("/v1/cluster".to_owned())).await
+    }
+
+    /// Like [`Self::cluster`], with the regions.
+    pub async fn overview(&self) -> Result<ClusterOverview, ClientError> {
+        self.fetch_json(Call::get("/v1/cluster".to_owned())).await
+    }
+
+    /// Like [`Self::overview`], but lets the node collect the members' reports, unless it is too old for that.
+    pub async fn overview_with_reports(&self) -> Result<ClusterOverview, ClientError> {
+        match self.fetch_json(Call::get("/v1/cluster?reports=true".to_owned())).await {
+            Err(ClientError::Problem(problem)) if problem.status == 400 => self.overview().await,
+            result => result,
+        }
     }
 
     /// Fetches the version of the previous ring, if the newest one has cancelled the change to it.

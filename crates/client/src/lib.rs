@@ -69,10 +69,10 @@ pub use backup::BackupSettings;
 pub use bucket::{BucketDocument, BucketList, BucketSettings};
 pub use changes::{ChangeEvent, ChangeStream, ChangesQuery, MemberEvent, MemberStream, Since};
 pub use cluster::{
-    AvailabilityDocument, BrokenLinkDocument, CancellationDocument, ClusterDocument, Committed,
-    EnduresDocument, Health, HealthState, LossesDocument, MemberDocument, PlanChange, PlanDocument,
-    PlanMember, PlanMove, RegionDocument, RepairsDocument, StageRequest, TransitionDocument,
-    needing_attention,
+    AvailabilityDocument, BrokenLinkDocument, CancellationDocument, ClusterDocument,
+    ClusterOverview, Committed, EnduresDocument, Health, HealthState, LossesDocument,
+    MemberDocument, PlanChange, PlanDocument, PlanMember, PlanMove, RegionDocument,
+    RepairsDocument, StageRequest, TransitionDocument, needing_attention,
 };
 pub use credentials::Credentials;
 pub use endpoint::{Endpoint, InvalidEndpoint};

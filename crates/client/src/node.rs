@@ -107,6 +107,14 @@ pub struct NodeDocument {
     pub partitions: Vec<PartitionDocument>,
 }
 
+impl NodeDocument {
+    /// Whether the node may hold a hint for an owner whose id `is_awaited`. A misplaced hint may be for any of them.
+    pub fn may_have_hints_for(&self, is_awaited: impl Fn(&str) -> bool) -> bool {
+        let mut hints = self.hints.iter().filter(|hints| hints.objects > 0);
+        self.counting_hints || hints.any(|hints| self.misplaced_hints || is_awaited(&hints.id))
+    }
+}
+
 /// The status of a node and its machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -127,6 +135,9 @@ pub struct NodeReport {
     /// The ids of the nodes with which it has exchanged no heartbeat for several seconds, in either direction.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub silent_peers: Vec<String>,
+    /// For each other region, the age of the oldest write that the node has taken and a replica there may lack.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub region_lags_ms: BTreeMap<String, u64>,
     /// The partitions that all owners had lost, until an operator [acknowledges](Client::acknowledge_loss) that.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost_partitions: Vec<u32>,

@@ -154,7 +154,7 @@ impl Lifecycles {
     pub fn replacement(&self, bucket: &BucketName) -> Option<String> {
         let database =
             bucket.redis_database().filter(|database| self.strong_databases.contains(*database))?;
-        Some(format!("strong.redis.{database}"))
+        Some(BucketName::for_strong_redis_database(database).to_string())
     }
 
     /// The total number of drops. Changes whenever any generation changes.

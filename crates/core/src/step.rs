@@ -283,6 +283,7 @@ impl StepContext<'_> {
             digest: state.digest(),
             bytes,
             reason,
+            sent_at: now,
             deadline: now.after(delivery::timeout(bytes)),
         };
         self.deliveries.start(request, delivery);

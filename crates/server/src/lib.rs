@@ -10,11 +10,9 @@
 //! Limits on keys, objects and metadata apply only to clients: repair, handoff and transfer always merge (rule 11, hints).
 
 pub mod access;
-mod ages;
 pub mod backend;
 mod budget;
 mod clock;
-mod fault_tolerance;
 mod feed;
 mod freeze;
 pub mod http;
@@ -22,10 +20,8 @@ mod input;
 mod listener;
 mod local;
 mod locate;
-mod member_state;
 mod memory;
 pub mod native;
-mod regions;
 pub mod resp;
 mod socket;
 pub mod tls;

@@ -7,7 +7,7 @@ use stator_core::object::ObjectKey;
 use stator_core::ring::Ring;
 use stator_core::ring::view::View;
 
-use crate::member_state::state_name;
+use stator_status::member_state::state_name;
 
 /// Locates an object in this node's region, or in all. Returns `None` if the view has no ring.
 pub(crate) fn location(view: &View, key: &ObjectKey, all_regions: bool) -> Option<LocateDocument> {

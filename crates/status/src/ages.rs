@@ -10,18 +10,18 @@ use stator_core::token::Partition;
 
 /// The maximum time since each kind of check, over all of a node's replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct CheckAges {
+pub struct CheckAges {
     /// The time since the last comparison. Only comparisons that this node initiates count.
-    pub(crate) comparison: Duration,
+    pub comparison: Duration,
     /// The number of partitions that this node has yet to compare with another owner.
-    pub(crate) outstanding: usize,
+    pub outstanding: usize,
     /// The time since the last scrub.
-    pub(crate) scrub: Duration,
+    pub scrub: Duration,
 }
 
 impl CheckAges {
     /// Computes the ages of `replicas` on a node with this `uptime`.
-    pub(crate) fn new(replicas: &BTreeMap<Partition, PartitionStatus>, uptime: Duration) -> Self {
+    pub fn new(replicas: &BTreeMap<Partition, PartitionStatus>, uptime: Duration) -> Self {
         let now = Instant::default().after(uptime);
         let mut ages = Self::default();
         for replica in replicas.values() {
@@ -35,7 +35,7 @@ impl CheckAges {
     }
 
     /// The age of a replica's least recent comparison. Only comparisons that this node initiates count.
-    pub(crate) fn comparison_age(replica: &PartitionStatus, uptime: Duration) -> Duration {
+    pub fn comparison_age(replica: &PartitionStatus, uptime: Duration) -> Duration {
         match replica.last_comparison {
             LastComparison::ByPeers => Duration::ZERO,
             LastComparison::Pending => uptime,

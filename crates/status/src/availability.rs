@@ -5,35 +5,22 @@ use std::collections::BTreeSet;
 use stator_client::{AvailabilityDocument, NodeDocument, NodeReport};
 use stator_core::coordinator::availability::Availability;
 use stator_core::identity::NodeId;
-use stator_core::membership::admin::{ClusterStatus, MemberState, MemberStatus};
+use stator_core::membership::admin::{MemberState, MemberStatus};
 use stator_core::object::BucketName;
 use stator_core::ring::view::View;
 use stator_core::token::Partition;
 
-use super::status;
-use crate::http::api_state::ApiState;
-use crate::http::{node, path};
-use crate::regions;
+use crate::{bucket, cluster, regions};
 
 /// A member, with its own report if it could be queried.
-type MemberReport<'a> = (&'a MemberStatus, Option<&'a NodeReport>);
-
-/// Queries the members. One that is up but can't be queried is assumed to be intact.
-pub(super) async fn survey(
-    api: &ApiState,
-    cluster: &ClusterStatus,
-) -> Option<AvailabilityDocument> {
-    let reports = node::survey(api, cluster).await;
-    let reports = reports.iter().map(Option::as_ref);
-    document(&api.backend.view(), &cluster.members.iter().zip(reports).collect::<Vec<_>>())
-}
+pub type MemberReport<'a> = (&'a MemberStatus, Option<&'a NodeReport>);
 
 fn silent_peers<'a>((_, report): &MemberReport<'a>) -> &'a [String] {
     report.map_or(&[], |report| &report.silent_peers)
 }
 
 /// The replicas that a node reports as being refilled.
-pub(super) fn unreadable_replicas(
+pub fn unreadable_replicas(
     id: NodeId,
     report: &NodeDocument,
 ) -> impl Iterator<Item = (NodeId, Partition)> {
@@ -43,11 +30,8 @@ pub(super) fn unreadable_replicas(
     lost.map(move |entry| (id, Partition::new(entry.partition)))
 }
 
-/// Returns `None` if this node has no ring.
-pub(in crate::http) fn document(
-    view: &View,
-    members: &[MemberReport<'_>],
-) -> Option<AvailabilityDocument> {
+/// Returns `None` if this node has no ring. A member that is up but has no report is assumed to be intact.
+pub fn document(view: &View, members: &[MemberReport<'_>]) -> Option<AvailabilityDocument> {
     let ring = view.ring.as_deref()?;
     let (mut unreadable, mut full) = (BTreeSet::new(), BTreeSet::new());
     for (id, report) in
@@ -122,7 +106,7 @@ pub(in crate::http) fn document(
         .as_ref()
         .is_some_and(|change| change.halted_with().is_some() && !change.is_marked_settled());
     let documents: Vec<_> =
-        members.iter().map(|(member, _)| status::member(member, None)).collect();
+        members.iter().map(|(member, _)| cluster::member(member, None)).collect();
     document.find_broken_links(
         &documents.iter().zip(members.iter().map(silent_peers)).collect::<Vec<_>>(),
     );
@@ -148,7 +132,7 @@ fn failing_buckets(view: &View, fails: impl Fn(&BucketName) -> bool) -> Vec<Stri
     });
     failing
         .take(AvailabilityDocument::MAX_NAMED)
-        .map(|bucket| path::encode_bucket(bucket.as_bytes()))
+        .map(|bucket| bucket::encode_name(bucket.as_bytes()))
         .collect()
 }
 

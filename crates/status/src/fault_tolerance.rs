@@ -10,19 +10,19 @@ use stator_core::token::Partition;
 
 /// How many failures the cluster can tolerate while every partition keeps enough in-sync replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct FaultTolerance {
+pub struct FaultTolerance {
     /// How many failures can be tolerated without losing a partition's last replica.
-    pub(crate) data: Tolerance,
+    pub data: Tolerance,
     /// How many failures can be tolerated without losing a majority. Strong keys need one of all owners, and
     /// requests with the default quorum need one in this node's region to avoid fallbacks.
-    pub(crate) quorum: Tolerance,
+    pub quorum: Tolerance,
     /// The number of this node's partitions with too few in-sync replicas.
-    pub(crate) under_replicated: usize,
+    pub under_replicated: usize,
 }
 
 impl FaultTolerance {
     /// Computes the tolerance from the newest ring and this node's knowledge of the replicas.
-    pub(crate) fn new(ring: &Ring, view: &View, shards: &ShardStatus) -> Self {
+    pub fn new(ring: &Ring, view: &View, shards: &ShardStatus) -> Self {
         // Two regions may use the same names for zones.
         let zone = |(&node, member): (&NodeId, &Member)| {
             (node, format!("{}/{}", member.region.0, member.zone))
@@ -67,7 +67,7 @@ impl FaultTolerance {
 /// reads, except those that are down or still catching up, and this node while it is being refilled.
 ///
 /// For a partition that it doesn't own, a node knows only the owners and which of them are down.
-pub(crate) fn in_sync_replicas(
+pub fn in_sync_replicas(
     ring: &Ring,
     view: &View,
     shards: &ShardStatus,

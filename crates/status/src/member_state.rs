@@ -2,7 +2,7 @@
 
 use stator_core::membership::admin::MemberState;
 
-pub(crate) const fn state_name(state: MemberState) -> &'static str {
+pub const fn state_name(state: MemberState) -> &'static str {
     match state {
         MemberState::Up => "up",
         MemberState::Down => "down",

@@ -7,7 +7,7 @@ use stator_core::membership::admin::MemberStatus;
 use stator_core::ring::view::View;
 
 /// The members that this node's clients may use (rule 32).
-pub(crate) fn local_members<'a>(
+pub fn local_members<'a>(
     view: &View,
     members: &'a [MemberStatus],
 ) -> impl Iterator<Item = &'a MemberStatus> + use<'a> {
@@ -17,7 +17,7 @@ pub(crate) fn local_members<'a>(
 }
 
 /// Describes the ring's regions, oldest first, and then those that want to join or are leaving.
-pub(crate) fn documents<'a>(
+pub fn documents<'a>(
     view: &View,
     members: impl Iterator<Item = &'a MemberStatus> + Clone,
 ) -> Vec<RegionDocument> {

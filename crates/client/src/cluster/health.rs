@@ -23,6 +23,8 @@ const QUORUM: usize = 2;
 /// In a large cluster, a problem that affects more than this many nodes is reported with a count instead of
 /// their names.
 const MAX_NAMED_NODES: usize = 2;
+/// A region that lacks older writes than this is not fully replicated.
+const MAX_REGION_LAG: Duration = Duration::from_secs(5);
 
 /// A cluster's health. Displays as a one-line summary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -106,15 +108,32 @@ impl Health {
         {
             return Self::for_departed_node(&departed.name);
         }
+        let dead =
+            cluster.members.iter().filter(|member| member.is_removed() && member.share > 0.0);
+        let dead_owners = dead.map(|member| member.name.clone()).collect();
         members.retain(|node| !node.member.is_joining() && !node.member.is_removed());
         let degraded = under_replicated(&members);
         let under_replicated: Vec<_> =
             degraded.iter().map(|partition| partition.report.clone()).collect();
-        let endures =
-            cluster.endures.map(|reported| adjust_tolerance(reported, &members, &under_replicated));
         let is_moving = cluster.transition.is_some();
-        let assessment =
-            Assessment { members, degraded, is_moving, endures, availability, wording };
+        let endures = cluster.endures.map(|reported| {
+            let adjusted = adjust_tolerance(reported, &members, &under_replicated);
+            // The owners' reports want the copies of the new ring, but a majority of the old one may still be enough.
+            if is_moving {
+                EnduresDocument { quorum: reported.quorum, ..adjusted }
+            } else {
+                adjusted
+            }
+        });
+        let assessment = Assessment {
+            members,
+            dead_owners,
+            degraded,
+            is_moving,
+            endures,
+            availability,
+            wording,
+        };
         let (state, mut works) = assessment.state();
         if let Some(joiner) = queried.filter(|member| member.is_joining())
             && !assessment.members.is_empty()
@@ -126,6 +145,34 @@ impl Health {
         }
         let (problems, actions) = assessment.diagnose(state);
         Self { state, what: problems, works, to_do: actions, under_replicated, endures }
+    }
+
+    /// Adds the regions that lag behind, from the members' own reports.
+    #[must_use]
+    pub fn with_region_lags<'a>(
+        mut self,
+        reports: impl IntoIterator<Item = &'a NodeReport>,
+    ) -> Self {
+        let mut lags: BTreeMap<&String, u64> = BTreeMap::new();
+        for (region, &millis) in reports.into_iter().flat_map(|report| &report.region_lags_ms) {
+            let lag = lags.entry(region).or_default();
+            *lag = millis.max(*lag);
+        }
+        lags.retain(|_, millis| Duration::from_millis(*millis) > MAX_REGION_LAG);
+        for (region, millis) in lags.into_iter().rev() {
+            let problem = format!(
+                "region {region} lacks writes that are up to {} old",
+                format_millis(millis)
+            );
+            if self.state == HealthState::Healthy {
+                let action = "If the lag grows, check the link between the regions. Wait for `stator verify` before you move clients";
+                self.add_problem(problem, action);
+            } else {
+                // The other problems explain it, and have their own advice.
+                self.what = format!("{}; {problem}", self.what);
+            }
+        }
+        self
     }
 
     /// Adds the partitions that all owners had lost, from the members' own reports.
@@ -186,6 +233,7 @@ impl Health {
         if reports.is_empty() {
             return self;
         }
+        let misses_peers = reports.iter().all(|report| !report.silent_peers.is_empty());
         let name = |report: &&NodeReport| report.node.name.clone();
         let names = join_names(reports.iter().map(name));
         self.works =
@@ -199,9 +247,10 @@ impl Health {
             );
         }
         let problem = format!("no majority confirms the time of {names}");
+        let action = "To confirm the time, reconnect a majority of the members";
         self.add_problem(
             problem,
-            "To confirm the time, reconnect a majority of the members, and check NTP",
+            &format!("{action}{}", if misses_peers { "" } else { ", and check NTP" }),
         );
         self
     }
@@ -271,6 +320,8 @@ struct Wording<'a> {
 
 struct Assessment<'a> {
     members: Vec<MemberReport<'a>>,
+    /// The members that were declared dead during a ring change, and stay in the ring until the next one.
+    dead_owners: Vec<String>,
     /// Partitions that have too few copies in sync.
     degraded: Vec<DegradedPartition>,
     /// Whether partitions are moving. Reads then go to the old owners, which are not in the new ring.
@@ -318,8 +369,15 @@ impl Assessment<'_> {
         self.availability.map_or(&[], |availability| &availability.broken_links)
     }
 
-    fn stuck_procedures(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
-        self.availability.into_iter().flat_map(AvailabilityDocument::problems)
+    /// The problems that only a command ends, each with that command.
+    fn stuck_procedures(&self) -> impl Iterator<Item = (String, String)> {
+        let procedures = self.availability.into_iter().flat_map(AvailabilityDocument::problems);
+        let dead = self.dead_owners.iter().map(|name| {
+            let problem = format!("{name} was declared dead, but still owns partitions");
+            let when = if self.is_moving { "Once the ring is settled, run" } else { "Run" };
+            (problem, format!("{when} `stator cluster remove --dead {name}`, and commit the plan"))
+        });
+        procedures.map(|(problem, action)| (problem.to_owned(), action.to_owned())).chain(dead)
     }
 
     fn has_space(&self) -> bool {
@@ -390,10 +448,8 @@ impl Assessment<'_> {
                          commit the plan";
             return ("this node is not a member of a cluster".to_owned(), action.to_owned());
         }
-        let (mut problems, mut actions): (Vec<String>, Vec<String>) = self
-            .stuck_procedures()
-            .map(|(problem, action)| (problem.to_owned(), action.to_owned()))
-            .unzip();
+        let (mut problems, mut actions): (Vec<String>, Vec<String>) =
+            self.stuck_procedures().unzip();
         let mut down: Vec<&MemberReport<'_>> = self.down().collect();
         for region in self.unreachable_regions() {
             problems.push(format!("region {} can't be reached", region.name));
@@ -442,7 +498,8 @@ impl Assessment<'_> {
             ));
             let advice = "Copies catch up automatically; until then, check with `stator cluster \
                         safe-to-stop` before you stop a node";
-            actions.push(advice.to_owned());
+            // A full disk takes no copies.
+            actions.extend(self.full().next().is_none().then(|| advice.to_owned()));
             // A refill also waits for another owner's damaged objects.
             let has_damage = self.damaged().next().is_some();
             let has_two_losses =

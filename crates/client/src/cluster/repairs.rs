@@ -40,9 +40,7 @@ impl RepairsDocument {
 }
 
 fn is_repaired(node: &NodeDocument, down: &[&MemberDocument]) -> bool {
-    let is_down = |id| down.iter().any(|member| member.id == id);
-    let has_hints = node.counting_hints
-        || node.hints.iter().any(|hints| hints.objects > 0 && !is_down(&*hints.id));
+    let has_hints = node.may_have_hints_for(|id| down.iter().all(|member| member.id != id));
     let is_behind = node
         .under_replicated
         .iter()

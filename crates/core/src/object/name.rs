@@ -50,6 +50,9 @@ fn write_escaped(bytes: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
     Ok(())
 }
 
+/// Begins the name of each bucket of strong keys.
+const STRONG_PREFIX: &str = "strong.";
+
 /// The name of a bucket: 1 to 1024 bytes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BucketName(Bytes);
@@ -76,7 +79,18 @@ impl BucketName {
     /// Whether this bucket holds strong keys, whose writes require majority agreement ([`crate::strong`]).
     #[inline]
     pub fn is_strong(&self) -> bool {
-        self.0.starts_with(b"strong.")
+        Self::is_strong_name(&self.0)
+    }
+
+    /// Like [`Self::is_strong`], for a name that may be invalid.
+    #[inline]
+    pub fn is_strong_name(name: &[u8]) -> bool {
+        name.starts_with(STRONG_PREFIX.as_bytes())
+    }
+
+    /// The bucket of a strong Redis database.
+    pub fn for_strong_redis_database(number: u8) -> Self {
+        Self(format!("{STRONG_PREFIX}redis.{number}").into())
     }
 
     /// The bucket of a Redis database that is not strong.

@@ -56,6 +56,7 @@ pub struct Delivery {
     /// The size of the state.
     pub bytes: usize,
     pub reason: DeliveryReason,
+    pub sent_at: Instant,
     /// When the delivery times out.
     pub deadline: Instant,
 }
@@ -69,6 +70,16 @@ pub struct Deliveries {
     missed: BTreeSet<(Partition, NodeId)>,
     /// How many writes each of them has missed since the start.
     missed_counts: BTreeMap<NodeId, u64>,
+    /// The missed writes that no exchange has made up for yet.
+    backlogs: BTreeMap<(Partition, NodeId), Backlog>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Backlog {
+    /// The time of the oldest write.
+    since: Instant,
+    /// When the last one was found to be missed.
+    until: Instant,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -123,10 +134,35 @@ impl Deliveries {
         self.end_all(|delivery| delivery.deadline <= now)
     }
 
-    /// Records that a write has not reached a primary in another region.
-    pub fn record_missed(&mut self, partition: Partition, primary: NodeId) {
-        self.missed.insert((partition, primary));
-        *self.missed_counts.entry(primary).or_default() += 1;
+    /// Records that a write from `written_at` has not reached a primary in another region.
+    pub fn record_missed(&mut self, pair: (Partition, NodeId), written_at: Instant, now: Instant) {
+        self.missed.insert(pair);
+        *self.missed_counts.entry(pair.1).or_default() += 1;
+        let backlog =
+            self.backlogs.entry(pair).or_insert(Backlog { since: written_at, until: now });
+        *backlog = Backlog { since: backlog.since.min(written_at), until: now };
+    }
+
+    /// Records that a primary has all writes from before `time`.
+    pub fn record_caught_up(&mut self, pair: (Partition, NodeId), time: Instant) {
+        match self.backlogs.get_mut(&pair) {
+            Some(backlog) if backlog.until < time => _ = self.backlogs.remove(&pair),
+            Some(backlog) => backlog.since = backlog.since.max(time),
+            None => {}
+        }
+    }
+
+    /// Forgets the backlogs of the pairs that are not compared.
+    pub fn retain_backlogs(&mut self, is_compared: impl Fn(Partition, NodeId) -> bool) {
+        self.backlogs.retain(|&(partition, primary), _| is_compared(partition, primary));
+    }
+
+    /// The writes that primaries in other regions may lack, each with its time. A backlog counts as its oldest write.
+    pub fn unconfirmed_writes(&self) -> impl Iterator<Item = (NodeId, Instant)> {
+        let missed = self.backlogs.iter().map(|(&(_, primary), backlog)| (primary, backlog.since));
+        let in_flight =
+            self.in_flight.values().filter(|delivery| delivery.reason == DeliveryReason::Region);
+        missed.chain(in_flight.map(|delivery| (delivery.to, delivery.sent_at)))
     }
 
     /// Takes the pairs that need an exchange because of missed writes.

@@ -100,12 +100,15 @@ pub struct RegionStatus {
     pub undelivered: u64,
     /// When the stalest pair of replicas that this node compares was last in sync. `None` if it compares none.
     pub compared_at: Option<Instant>,
+    /// When this node took the oldest write that a primary there may lack.
+    pub behind_since: Option<Instant>,
 }
 
 impl RegionStatus {
     pub fn merge(&mut self, other: Self) {
         self.undelivered += other.undelivered;
         self.compared_at = self.compared_at.into_iter().chain(other.compared_at).min();
+        self.behind_since = self.behind_since.into_iter().chain(other.behind_since).min();
     }
 }
 

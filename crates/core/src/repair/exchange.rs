@@ -122,6 +122,9 @@ pub struct ExchangeOutcome {
     /// The number of objects durably transferred in either direction. `None` if the exchange was aborted or a
     /// transfer failed.
     pub transferred: Option<u64>,
+    /// Whether both sides are equal, except for strong keys that no majority could decide. Those need no equal
+    /// copies, since each request for them reads a majority.
+    pub has_caught_up: bool,
 }
 
 impl ExchangeOutcome {
@@ -545,6 +548,9 @@ impl Exchange {
             completeness,
             pulled_all,
             transferred,
+            has_caught_up: comparison == Comparison::Complete
+                && self.transfer.pulled_all_plain()
+                && self.transfer.pushed_all(),
         };
         TaskStep::Finished(outcome)
     }

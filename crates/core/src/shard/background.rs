@@ -110,7 +110,11 @@ impl Shard {
             }
             DeliveryReason::Region if result.is_err() => {
                 let partition = partition_of(&self.shared.view, &delivery.key);
-                self.shared.deliveries.record_missed(partition, delivery.to);
+                self.shared.deliveries.record_missed(
+                    (partition, delivery.to),
+                    delivery.sent_at,
+                    env.now.instant,
+                );
             }
             DeliveryReason::Hint { .. } | DeliveryReason::ReadRepair | DeliveryReason::Region => {}
             DeliveryReason::Task(id) => {

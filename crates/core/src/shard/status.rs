@@ -189,22 +189,19 @@ impl Shard {
         let others = ring.regions.iter().filter(|region| region.id != view.region);
         let mut regions: BTreeMap<_, _> =
             others.map(|region| (region.id, RegionStatus::default())).collect();
-        let missed = deliveries
-            .missed_counts()
-            .iter()
-            .map(|(&node, &undelivered)| (node, RegionStatus { undelivered, compared_at: None }));
+        let missed = deliveries.missed_counts().iter().map(|(&node, &undelivered)| {
+            (node, RegionStatus { undelivered, ..RegionStatus::default() })
+        });
         let initiated = pairs(ring, view.me, slot.index, slot.count)
             .filter(|&pair| is_initiator(view.me, pair));
         let compared = initiated.map(|pair| {
-            (
-                pair.1,
-                RegionStatus {
-                    undelivered: 0,
-                    compared_at: Some(self.tasks.schedule().sync_time(pair)),
-                },
-            )
+            let compared_at = Some(self.tasks.schedule().sync_time(pair));
+            (pair.1, RegionStatus { compared_at, ..RegionStatus::default() })
         });
-        for (node, status) in missed.chain(compared) {
+        let behind = deliveries.unconfirmed_writes().map(|(node, time)| {
+            (node, RegionStatus { behind_since: Some(time), ..RegionStatus::default() })
+        });
+        for (node, status) in missed.chain(compared).chain(behind) {
             if let Some(total) = ring.region_of(node).and_then(|region| regions.get_mut(&region)) {
                 total.merge(status);
             }

@@ -36,6 +36,7 @@ use crate::ring::transfer::Transition;
 use crate::ring::view::{Suspicion, View};
 use crate::ring::{Ring, RingVersion};
 use crate::step::{Event, StepContext, TaskStep};
+use crate::time::Instant;
 use crate::token::Partition;
 
 /// Once this many tasks are running, new read repairs don't wait for late responses.
@@ -228,6 +229,11 @@ impl Tasks {
                 );
             }
         }
+        let view = cx.view;
+        cx.deliveries.retain_backlogs(|partition, primary| {
+            view.is_replica(partition)
+                && view.ring.as_ref().is_some_and(|ring| ring.owns(primary, partition))
+        });
         make_readable(cx);
         if cx.now.instant >= cx.readable.recovery_starts_at {
             for pair in cx.readable.awaited_leavers(cx.view) {
@@ -388,9 +394,12 @@ impl Tasks {
                     cx.readable.record_pulled(outcome.partition, outcome.peer);
                 }
                 self.transfers.on_exchange_finished(&outcome, cx);
+                let pair = (outcome.partition, outcome.peer);
                 if outcome.transferred.is_some() {
-                    self.schedule
-                        .mark_in_sync(outcome.started_at, (outcome.partition, outcome.peer));
+                    self.schedule.mark_in_sync(outcome.started_at, pair);
+                }
+                if outcome.has_caught_up {
+                    self.record_caught_up(pair, outcome.started_at, cx);
                 }
                 self.schedule_next(&outcome, cx);
                 make_readable(cx);
@@ -402,6 +411,12 @@ impl Tasks {
             // The next scrub rediscovers any objects that are still quarantined.
             TaskOutcome::NoResult => {}
         }
+    }
+
+    /// Records that neither side of a pair lacks the other's writes from before `time`.
+    fn record_caught_up(&mut self, pair: Pair, time: Instant, cx: &mut StepContext<'_>) {
+        self.schedule.mark_caught_up(time, pair);
+        cx.deliveries.record_caught_up(pair, time);
     }
 
     fn schedule_next(&mut self, outcome: &ExchangeOutcome, cx: &StepContext<'_>) {
@@ -472,7 +487,7 @@ impl Tasks {
         let is_whole = cx.replica.quarantine_suspects(cx.store, cx.out);
         let response = if is_whole { response } else { ExchangeResponse::NotReady };
         if response == ExchangeResponse::Same {
-            self.schedule.mark_in_sync_by_peer(cx.now.instant, (partition, from));
+            self.record_caught_up((partition, from), cx.now.instant, cx);
         }
         // The first object is sent regardless of its size. Bytes beyond the available budget are not charged,
         // so that pulling peers can't starve this node's own work.

@@ -126,8 +126,13 @@ async fn set(api: SharedApi, bucket: BucketName, request: Request) -> HandlerRes
         api.administer(request, timeout).await?;
         limits = new_limits;
     }
-    let document =
-        properties::document(&bucket, &props, limits, &api.backend.view().lifecycles, true);
+    let document = stator_status::bucket::document(
+        &bucket,
+        &props,
+        limits,
+        &api.backend.view().lifecycles,
+        true,
+    );
     Ok(json::response(StatusCode::OK, &document))
 }
 
@@ -146,8 +151,14 @@ fn describe(
     bucket: &BucketName,
     props: &BucketProperties,
     exists: bool,
-) -> properties::Document {
-    properties::document(bucket, props, limits(api, bucket), &api.backend.view().lifecycles, exists)
+) -> stator_status::bucket::Document {
+    stator_status::bucket::document(
+        bucket,
+        props,
+        limits(api, bucket),
+        &api.backend.view().lifecycles,
+        exists,
+    )
 }
 
 /// The bucket's limits, shared by all its users.

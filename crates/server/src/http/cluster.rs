@@ -1,7 +1,6 @@
 //! Routes for cluster membership and staged ring changes. The ring only changes when an operator explicitly
 //! commits (the paper, 4.8.1).
 
-pub(super) mod availability;
 pub(super) mod change;
 pub(super) mod members;
 pub(super) mod plan;
@@ -17,19 +16,21 @@ use axum::response::Response;
 use http::{Method, StatusCode};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
-use stator_client::CancellationDocument;
+use stator_client::{CancellationDocument, Detail};
 use stator_core::membership::admin::{
     AdminError, AdminRequest, AdminResponse, ClusterStatus, PlanDigest,
 };
 use stator_core::ring::RingVersion;
 use stator_core::ring::view::View;
+use stator_status::availability;
+use stator_status::cluster::LocalStatus;
 use tokio::time::{Instant, sleep};
 
 use crate::http::api_state::{ApiState, SharedApi};
 use crate::http::path::Target;
 use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::query::{ADMIN_TIMEOUT, QueryParams};
-use crate::http::{body, json};
+use crate::http::{body, json, node};
 
 /// How long a commit waits for a joining node's version, which may arrive after its request to join.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(8);
@@ -38,14 +39,22 @@ const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// `GET /v1/cluster`.
 pub(super) async fn status(api: SharedApi, request: Request) -> HandlerResult {
     require_method(&request, &[Method::GET, Method::HEAD], "GET, HEAD")?;
-    let params =
-        QueryParams::parse(Target::from_request(&request).query, &["timeout", "availability"])?;
+    let params = QueryParams::parse(
+        Target::from_request(&request).query,
+        &["timeout", "availability", "reports"],
+    )?;
     let cluster = cluster_status(&api, params.timeout(ADMIN_TIMEOUT)?, Intent::Read).await?;
     let view = api.backend.view();
-    let local = status::LocalStatus::new(&view, &api.backend.inspect().await.total);
+    let local = LocalStatus::new(&view, &api.backend.inspect().await.total);
     let mut document = status::Document::new(&cluster, &local, &view);
     if params.flag("availability")? {
-        document.availability = availability::survey(&api, &cluster).await;
+        let reports = node::survey(&api, &cluster, Detail::Sums).await;
+        let members: Vec<_> =
+            cluster.members.iter().zip(reports.iter().map(Option::as_ref)).collect();
+        document.availability = availability::document(&api.backend.view(), &members);
+    }
+    if params.flag("reports")? {
+        document.reports = Some(node::survey(&api, &cluster, Detail::Partitions).await);
     }
     Ok(json::response(StatusCode::OK, &document))
 }
@@ -58,7 +67,7 @@ pub(super) async fn plan(api: SharedApi, request: Request) -> HandlerResult {
         return Err(Problem::unexpected_response(Intent::Read));
     };
     let (view, shards) = (api.backend.view(), api.backend.inspect().await.total);
-    let local = status::LocalStatus::new(&view, &shards);
+    let local = LocalStatus::new(&view, &shards);
     plan.warnings.extend(space::warnings(&api, &plan).await?);
     refills::add_danger(&api, &mut plan).await?;
     let document = plan::document(&plan, &view, local.replica_bytes, shards.budget);

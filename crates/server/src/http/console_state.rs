@@ -5,10 +5,10 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
 use stator_client::{
-    AvailabilityDocument, Client, ClusterDocument, Endpoint, HistoryDocument, InvalidEndpoint,
-    StalenessDocument,
+    AvailabilityDocument, Client, Endpoint, HistoryDocument, InvalidEndpoint, StalenessDocument,
 };
 use stator_core::membership::admin::MemberStatus;
+use stator_status::survey::ClusterReport;
 use tokio::sync::watch;
 
 use crate::tls::Tls;
@@ -41,9 +41,8 @@ pub(super) struct StreamPermit {
 
 pub(super) struct Survey {
     pub(super) fetched_at: Instant,
-    /// The cluster as this node sees it.
-    pub(super) cluster: ClusterDocument,
-    /// One entry per member, in the same order as `cluster.members`.
+    pub(super) report: ClusterReport,
+    /// One entry per member, in the same order as in `report`.
     pub(super) nodes: Vec<SurveyEntry>,
     /// The ids of members that are staged for replacement or removal. Only populated while some member is
     /// down.

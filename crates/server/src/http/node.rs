@@ -3,6 +3,7 @@
 
 pub(super) mod history;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::extract::Request;
@@ -10,34 +11,26 @@ use futures_util::{StreamExt, stream};
 use http::{Method, StatusCode};
 use serde::Serialize;
 use stator_client::{
-    AcknowledgedLoss, Detail, DiskDocument, HintsDocument, LostChoiceDocument, MemberDocument,
-    NodeDocument, NodeReport, PartitionDocument, SinceStartDocument, UnderReplicatedDocument,
+    AcknowledgedLoss, Detail, DiskDocument, LostChoiceDocument, NodeDocument, NodeReport,
+    PartitionDocument,
 };
 use stator_core::feature::DataFormat;
-use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminRequest, AdminResponse, ClusterStatus, MemberStatus};
 use stator_core::protocol::query::Query;
-use stator_core::protocol::status::{
-    BackgroundCounts, NodeStatus, PartitionStatus, ScrubStats, ShardStatus,
-};
-use stator_core::ring::Ring;
-use stator_core::ring::view::View;
+use stator_core::protocol::status::{NodeStatus, ScrubStats};
 use stator_core::time::WallTime;
 use stator_core::token::Partition;
 
 use crate::access::PeerScope;
-use crate::ages::CheckAges;
-use crate::fault_tolerance;
 use crate::http::api_state::{ApiState, SharedApi};
 use crate::http::path::Target;
 use crate::http::problem::{HandlerResult, Problem, kind};
 use crate::http::query::QueryParams;
 use crate::http::{json, peer};
+use stator_status::node::Machine;
 
 /// Short, so that a node with a hung disk still reports that in time.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_millis(250);
-/// The maximum number of lost choices in a report.
-const MAX_LOST_CHOICES: usize = 10;
 
 /// `GET /v1/node`. `partitions=no` omits the long list of partitions.
 pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
@@ -45,45 +38,37 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
         return Err(Problem::method_not_allowed(request.method(), "GET, HEAD"));
     }
     let params = QueryParams::parse(Target::from_request(&request).query, &["partitions"])?;
-    let list_partitions = match params.get("partitions") {
-        None | Some("yes") => ListPartitions::Yes,
-        Some("no") => ListPartitions::No,
+    let detail = match params.get("partitions") {
+        None | Some("yes") => Detail::Partitions,
+        Some("no") => Detail::Sums,
         Some(_) => {
             let detail = "partitions must be yes (the default) or no";
             return Err(Problem::new(kind::QUERY_INVALID, detail));
         }
     };
     let status = api.backend.inspect().await;
-    let mut node = document(&api, &status, list_partitions);
+    let mut report = report_of(&api, &status, detail).await;
     let scans = status.total.partitions.values().map(|partition| &partition.scrub_stats);
-    let replicas = std::mem::take(&mut node.partitions)
-        .into_iter()
-        .zip(scans)
-        .map(|(replica, scan)| PartitionDetail::new(replica, scan));
-    let partitions = (list_partitions == ListPartitions::Yes).then(|| replicas.collect());
-    let stats = api.backend.stats();
-    let view = api.backend.view();
-    let lagging_clocks = view.lagging_clocks().map(|member| member.name.clone()).collect();
-    let (clock_offset_ms, disk_stalled) = (stats.clock_offset_millis, stats.is_disk_stalled);
-    Ok(json::response(
-        StatusCode::OK,
-        &Document {
-            node,
-            clock_offset_ms,
-            lagging_clocks,
-            silent_peers: silent_peers(&api).await,
-            lost_partitions: lost_partitions(&status),
-            lost_choices: lost_choices(&view),
-            refuses_expired_keys: view.refuses_expired_keys(),
-            refuses_expired_strong_keys: view.refuses_expired_strong_keys(),
-            disk_stalled,
-            disk: disk(&api),
-            data_format: view.format.0,
-            newest_data_format: DataFormat::CURRENT.0,
-            last_backup_unix_ms: stats.last_backup.map(WallTime::as_millis),
-            partitions,
-        },
-    ))
+    let replicas = std::mem::take(&mut report.node.partitions).into_iter().zip(scans);
+    let replicas = replicas.map(|(replica, scan)| PartitionDetail::new(replica, scan));
+    let document = Document {
+        node: report.node,
+        clock_offset_ms: report.clock_offset_ms,
+        lagging_clocks: report.lagging_clocks,
+        silent_peers: report.silent_peers,
+        region_lags_ms: report.region_lags_ms,
+        lost_partitions: report.lost_partitions,
+        lost_choices: report.lost_choices,
+        refuses_expired_keys: report.refuses_expired_keys,
+        refuses_expired_strong_keys: report.refuses_expired_strong_keys,
+        disk_stalled: report.disk_stalled,
+        disk: report.disk,
+        data_format: report.data_format.unwrap_or_default(),
+        newest_data_format: DataFormat::CURRENT.0,
+        last_backup_unix_ms: report.last_backup_unix_ms,
+        partitions: (detail == Detail::Partitions).then(|| replicas.collect()),
+    };
+    Ok(json::response(StatusCode::OK, &document))
 }
 
 /// `POST /v1/node/acknowledge-loss`.
@@ -108,67 +93,49 @@ pub(super) async fn acknowledge_loss(api: SharedApi, request: Request) -> Handle
     Ok(json::response(StatusCode::OK, &response))
 }
 
-/// Builds this node's report for a survey of the cluster.
-pub(super) async fn own_report(api: &ApiState) -> NodeReport {
-    let (status, stats) = (api.backend.inspect().await, api.backend.stats());
-    let mut report = NodeReport::default();
-    report.node = document(api, &status, ListPartitions::No);
-    report.silent_peers = silent_peers(api).await;
-    report.lost_partitions = lost_partitions(&status);
+/// Builds this node's report.
+pub(super) async fn report(api: &ApiState, detail: Detail) -> NodeReport {
+    report_of(api, &api.backend.inspect().await, detail).await
+}
+
+async fn report_of(api: &ApiState, shards: &NodeStatus, detail: Detail) -> NodeReport {
+    let stats = api.backend.stats();
+    let machine = Machine {
+        name: api.backend.name().to_owned(),
+        id: api.backend.me(),
+        uptime: stats.uptime,
+        store: stats.store,
+        disk: disk(api),
+        is_disk_stalled: stats.is_disk_stalled,
+        clock_offset_ms: stats.clock_offset_millis,
+        last_backup: stats.last_backup,
+        unencrypted: api.config.unencrypted.clone(),
+        exposed: api.config.exposed.clone(),
+    };
     let view = api.backend.view();
-    report.lost_choices = lost_choices(&view);
-    report.refuses_expired_keys = view.refuses_expired_keys();
-    report.refuses_expired_strong_keys = view.refuses_expired_strong_keys();
-    (report.disk, report.disk_stalled) = (disk(api), stats.is_disk_stalled);
-    report.last_backup_unix_ms = stats.last_backup.map(WallTime::as_millis);
-    report
-}
-
-fn lost_partitions(status: &NodeStatus) -> Vec<u32> {
-    status.total.lost_partitions.iter().map(|partition| partition.get()).collect()
-}
-
-fn lost_choices(view: &View) -> Vec<LostChoiceDocument> {
-    let documents = view.lost_choices().map(|(bucket, choice)| {
-        let mut document = LostChoiceDocument::default();
-        document.bucket = bucket.to_string();
-        document.property = choice.property.into();
-        document.chosen = choice.chosen;
-        document.actual = choice.actual;
-        document
-    });
-    documents.take(MAX_LOST_CHOICES).collect()
-}
-
-/// Builds this node's status report.
-pub(super) async fn report(api: &ApiState, list_partitions: ListPartitions) -> NodeDocument {
-    let status = api.backend.inspect().await;
-    document(api, &status, list_partitions)
+    let members = match api.unguarded.admin(AdminRequest::Status, MEMBERSHIP_TIMEOUT).await {
+        Ok(AdminResponse::Status(cluster)) => cluster.members,
+        _ => Vec::new(),
+    };
+    stator_status::node::report(machine, &view, shards, &members, detail)
 }
 
 /// Fetches each member's report, in member order.
-pub(super) async fn survey(api: &ApiState, cluster: &ClusterStatus) -> Vec<Option<NodeReport>> {
+pub(super) async fn survey(
+    api: &ApiState,
+    cluster: &ClusterStatus,
+    detail: Detail,
+) -> Vec<Option<NodeReport>> {
     let query = async |member: MemberStatus| {
         if member.id == api.backend.me() {
-            return Some(own_report(api).await);
+            return Some(report(api, detail).await);
         }
         let call = peer::call(api, &member, PeerScope::Status, async |client| {
-            client.node_report(Detail::Sums).await.map(|report| (report.node.id.clone(), report))
+            client.node_report(detail).await.map(|report| (report.node.id.clone(), report))
         });
         call.await.ok()
     };
     stream::iter(cluster.members.clone()).map(query).buffered(peer::MAX_CONCURRENCY).collect().await
-}
-
-/// See [`NodeReport::silent_peers`].
-pub(super) async fn silent_peers(api: &ApiState) -> Vec<String> {
-    let Ok(AdminResponse::Status(cluster)) =
-        api.unguarded.admin(AdminRequest::Status, MEMBERSHIP_TIMEOUT).await
-    else {
-        return Vec::new();
-    };
-    let silent = cluster.members.iter().filter(|member| member.phi >= MemberDocument::SILENT_PHI);
-    silent.map(|member| member.id.to_string()).collect()
 }
 
 /// Returns this node's disk space, or `None` for an in-memory store.
@@ -179,13 +146,6 @@ pub(super) fn disk(api: &ApiState) -> Option<DiskDocument> {
     disk.size_bytes = space.total_bytes;
     disk.reserve_bytes = space.reserve_bytes;
     Some(disk)
-}
-
-/// Whether to list the individual partitions or only count them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ListPartitions {
-    Yes,
-    No,
 }
 
 /// The condition of a node.
@@ -202,6 +162,8 @@ pub(super) struct Document {
     lagging_clocks: Vec<String>,
     /// The ids of the nodes with which it has exchanged no heartbeat for several seconds.
     silent_peers: Vec<String>,
+    /// For each other region, the age of the oldest write that this node has taken and a replica there may lack.
+    region_lags_ms: BTreeMap<String, u64>,
     /// The partitions that all owners had lost, until an operator acknowledges that.
     lost_partitions: Vec<u32>,
     /// Up to ten acknowledged bucket properties that have lost to an earlier creation of their bucket.
@@ -247,145 +209,5 @@ impl PartitionDetail {
             oldest_tombstone_unix_ms: scan.oldest_tombstone.map(WallTime::as_millis),
             longest_vector: scan.longest_vector.into(),
         }
-    }
-}
-
-fn document(api: &ApiState, status: &NodeStatus, list_partitions: ListPartitions) -> NodeDocument {
-    let view = api.backend.view();
-    let (totals, stats) = (&status.total, api.backend.stats());
-    let count_where = |predicate: fn(&PartitionStatus) -> bool| {
-        totals.partitions.values().filter(|partition| predicate(partition)).count() as u64
-    };
-    let ages = CheckAges::new(&totals.partitions, stats.uptime);
-    let partition_documents = || {
-        let replicas = totals.partitions.iter();
-        replicas.map(|(&id, status)| partition(id, status, totals, &view, stats.uptime)).collect()
-    };
-    NodeDocument {
-        name: api.backend.name().to_owned(),
-        id: api.backend.me().to_string(),
-        removed: view.dead.contains(&view.me),
-        ring_version: view.ring.as_ref().map_or(0, |ring| ring.version.0),
-        ring_partitions: view.ring.as_ref().map_or(0, |ring| ring.partitions.get().into()),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        uptime_seconds: stats.uptime.as_secs(),
-        disk_bytes: stats.store.disk_bytes,
-        store_moved_percent: None,
-        unencrypted: api.config.unencrypted.clone(),
-        open_to_all: if view.access.is_enforced() {
-            Vec::new()
-        } else {
-            api.config.exposed.clone()
-        },
-        approximate_objects: stats.store.approximate_objects,
-        shards: status.shards.into(),
-        silent_shards: status.silent_shards.into(),
-        hints: hints(status, &view),
-        counting_hints: totals.counting_hints,
-        misplaced_hints: totals.misplaced_hints,
-        replicas: totals.partitions.len() as u64,
-        trees_building: count_where(|partition| partition.root.is_none()),
-        not_counting: count_where(|partition| !partition.is_readable),
-        set_aside: totals.partitions.values().map(|p| u64::from(p.quarantined)).sum(),
-        compared_within_seconds: ages.comparison.as_secs(),
-        comparisons_outstanding: ages.outstanding as u64,
-        scrubbed_within_seconds: ages.scrub.as_secs(),
-        under_replicated: Some(under_replicated(totals, &view)),
-        disk_reserved: totals.disk_reserved,
-        since_start: since_start(&totals.background),
-        partitions: if list_partitions == ListPartitions::Yes {
-            partition_documents()
-        } else {
-            Vec::new()
-        },
-    }
-}
-
-fn under_replicated(shards: &ShardStatus, view: &View) -> Vec<UnderReplicatedDocument> {
-    let Some(ring) = view.ring.as_deref() else { return Vec::new() };
-    let documents = shards.partitions.keys().filter_map(|&partition| {
-        let in_sync = in_sync(ring, view, shards, partition);
-        let wanted = ring.target_replicas();
-        (in_sync.len() < wanted).then(|| UnderReplicatedDocument {
-            partition: partition.get(),
-            in_sync,
-            wanted: wanted as u64,
-        })
-    });
-    documents.collect()
-}
-
-/// The names of the nodes with a complete copy of a partition.
-fn in_sync(ring: &Ring, view: &View, shards: &ShardStatus, partition: Partition) -> Vec<String> {
-    let nodes = fault_tolerance::in_sync_replicas(ring, view, shards, partition);
-    let mut names: Vec<String> = nodes.into_iter().map(|node| name_of(view, node)).collect();
-    names.sort_unstable();
-    names
-}
-
-/// This node's hints, grouped by owner.
-fn hints(status: &NodeStatus, view: &View) -> Vec<HintsDocument> {
-    let documents = status.total.hints.iter().map(|(&owner, stats)| HintsDocument {
-        owner: name_of(view, owner),
-        id: owner.to_string(),
-        objects: stats.objects,
-        bytes: stats.bytes,
-        oldest_unix_ms: stats.oldest.map(WallTime::as_millis),
-    });
-    documents.collect()
-}
-
-/// Returns a member's name, even if the ring change in progress is removing it. Falls back to the id for
-/// former members.
-pub(super) fn name_of(view: &View, node: NodeId) -> String {
-    let change = view.transition.as_ref().filter(|change| !change.is_marked_settled());
-    let mut rings = view.ring.iter().chain(change.map(|change| change.from()));
-    let member = rings.find_map(|ring| ring.members.get(&node));
-    member.map_or_else(|| node.to_string(), |member| member.name.clone())
-}
-
-fn partition(
-    partition: Partition,
-    status: &PartitionStatus,
-    shards: &ShardStatus,
-    view: &View,
-    uptime: Duration,
-) -> PartitionDocument {
-    let ring = view.ring.as_deref();
-    PartitionDocument {
-        partition: partition.get(),
-        in_sync: Some(ring.map_or_else(Vec::new, |ring| in_sync(ring, view, shards, partition))),
-        wanted: ring.map_or(0, |ring| ring.target_replicas() as u64),
-        compared_ms: Some(CheckAges::comparison_age(status, uptime).as_millis() as u64),
-        root: status.root.map(|root| root.to_string()),
-        counts: status.is_readable,
-        bytes: status.bytes,
-        round: status.round.0,
-        actor: status.actor.map(|actor| actor.to_string()),
-        set_aside: status.quarantined.into(),
-    }
-}
-
-fn since_start(counts: &BackgroundCounts) -> SinceStartDocument {
-    let extra = [
-        ("hints_stored", counts.hints_stored),
-        ("hints_refused", counts.hints_refused),
-        ("exchanges_failed", counts.exchanges_failed),
-        ("tree_drifts", counts.tree_drifts),
-        ("tombstones_collected", counts.collected),
-        ("vectors_pruned", counts.pruned),
-        ("budgeted_bytes", counts.budgeted_bytes),
-        ("exchange_bytes_sent", counts.exchange_bytes_sent),
-        ("repair_bytes_sent", counts.repair_bytes_sent),
-    ];
-    SinceStartDocument {
-        hints_delivered: counts.hints_delivered,
-        read_repairs: counts.read_repairs,
-        exchanges: counts.exchanges,
-        exchanged_objects: counts.exchanged_objects,
-        exchanged_bytes: counts.exchanged_bytes,
-        damaged: counts.damaged,
-        healed: counts.refilled_objects,
-        more: extra.map(|(name, count)| (name.to_owned(), count)).into(),
     }
 }

@@ -11,8 +11,10 @@
 
 use bytes::Bytes;
 use http::Request;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use percent_encoding::{AsciiSet, percent_encode};
 use stator_core::object::{BucketName, Key, NameError, ObjectKey};
+use stator_status::bucket::SEGMENT;
+pub(super) use stator_status::bucket::encode_name as encode_bucket;
 
 use crate::http::problem::{Problem, kind};
 
@@ -75,9 +77,6 @@ impl<'a> Target<'a> {
     }
 }
 
-/// Escapes everything except unreserved characters, for a single path segment.
-const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-
 /// Like `SEGMENT`, but keeps slashes. Used for keys whose segments clients won't normalise.
 const PATH: &AsciiSet = &SEGMENT.remove(b'/');
 
@@ -97,11 +96,6 @@ pub(super) fn encode_key(key: &[u8]) -> String {
 /// Encodes a key prefix for the `prefix` query parameter.
 pub(super) fn encode_prefix(prefix: &[u8]) -> String {
     percent_encode(prefix, PATH).to_string()
-}
-
-/// Encodes a bucket name for appending to `/v1/kv/`.
-pub(super) fn encode_bucket(bucket: &[u8]) -> String {
-    percent_encode(bucket, SEGMENT).to_string()
 }
 
 /// Decodes one layer of percent-encoding.

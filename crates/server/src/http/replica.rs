@@ -20,7 +20,7 @@ use crate::http::api_state::{ApiState, SharedApi};
 use crate::http::path::{Resource, Target};
 use crate::http::problem::{HandlerResult, Problem, kind};
 use crate::http::query::{NAME_PARAMS, QueryParams};
-use crate::http::{json, node, timestamp};
+use crate::http::{json, timestamp};
 
 /// The maximum number of bytes returned per value. Use an ordinary read to get the full value.
 pub(super) const MAX_VALUE_BYTES: usize = 1024;
@@ -60,7 +60,7 @@ fn document(api: &ApiState, copy: OwnCopy) -> ReplicaDocument {
     let view = api.backend.view();
     let state = copy.state.and_then(|encoded| encoded.as_ref().map(state_document).transpose());
     let hint = |(owner, encoded): (NodeId, EncodedState)| {
-        let (owner, id) = (node::name_of(&view, owner), owner.to_string());
+        let (owner, id) = (stator_status::node::name_of(&view, owner), owner.to_string());
         state_document(&encoded).map(|state| HintDocument { owner, id, state })
     };
     let hints = copy.hints.and_then(|hints| hints.into_iter().map(hint).collect::<Result<_, _>>());

@@ -18,10 +18,10 @@ use tokio::time::Instant;
 
 use crate::http::api_state::{ApiState, SharedApi};
 use crate::http::json;
-use crate::http::node::name_of;
 use crate::http::path::Target;
 use crate::http::problem::{HandlerResult, Problem, kind};
 use crate::http::query::QueryParams;
+use stator_status::node::name_of;
 
 /// Query parameters of an estimate.
 pub(super) const PARAMS: &[&str] = &["n", "r", "w", "dw", "after_ms"];

@@ -119,7 +119,11 @@ impl Put {
             let is_sent = cx.peers.is_healthy(cx.view, cx.now.instant, primary)
                 && cx.deliver_rows(self.round, primary, &self.key, &self.state, &more_rows, reason);
             if !is_sent {
-                cx.deliveries.record_missed(self.partition, primary);
+                cx.deliveries.record_missed(
+                    (self.partition, primary),
+                    cx.now.instant,
+                    cx.now.instant,
+                );
             }
         }
     }
@@ -131,7 +135,7 @@ impl Put {
                 && (self.unsent.contains(node) || self.sets.has_failed(node))
         };
         for primary in self.sets.primaries(is_missed) {
-            cx.deliveries.record_missed(self.partition, primary);
+            cx.deliveries.record_missed((self.partition, primary), cx.now.instant, cx.now.instant);
         }
     }
 }

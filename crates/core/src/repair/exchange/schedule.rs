@@ -115,11 +115,11 @@ impl Schedule {
     /// Records that a pair is in sync after an exchange that this node started at `started_at`.
     pub fn mark_in_sync(&mut self, started_at: Instant, pair: Pair) {
         self.last_in_sync.insert(pair, started_at);
-        self.mark_in_sync_by_peer(started_at, pair);
+        self.mark_caught_up(started_at, pair);
     }
 
-    /// Like [`Self::mark_in_sync`], for an exchange that the peer started. The peer schedules the next one.
-    pub fn mark_in_sync_by_peer(&mut self, started_at: Instant, pair: Pair) {
+    /// Records that a peer which was down has caught up, in an exchange that either side started at `started_at`.
+    pub fn mark_caught_up(&mut self, started_at: Instant, pair: Pair) {
         if self.out_of_sync.get(&pair).is_some_and(|&since| since <= started_at) {
             self.out_of_sync.remove(&pair);
         }
@@ -233,7 +233,7 @@ mod tests {
         schedule.mark_in_sync(at(12), A);
         assert!(!schedule.is_out_of_sync(A));
         schedule.on_peer_returned(at(20), A);
-        schedule.mark_in_sync_by_peer(at(21), A);
+        schedule.mark_caught_up(at(21), A);
         assert!(!schedule.is_out_of_sync(A));
         assert_eq!(schedule.last_in_sync(A), Some(at(12)), "only local exchanges are recorded");
     }

@@ -63,6 +63,8 @@ pub(super) struct StateTransfer {
     transferred: u64,
     /// The number of states that failed to merge locally.
     failed_pulls: u64,
+    /// The strong keys whose rounds have found no majority.
+    failed_rounds: u64,
     /// States that the peer did not accept.
     failed_pushes: u64,
 }
@@ -89,6 +91,7 @@ impl StateTransfer {
             in_flight: 0,
             transferred: 0,
             failed_pulls: 0,
+            failed_rounds: 0,
             failed_pushes: 0,
         }
     }
@@ -199,7 +202,7 @@ impl StateTransfer {
     /// Handles the end of a Paxos round. `by_majority` is false if no majority was reachable.
     pub(super) fn on_decided(&mut self, by_majority: bool) {
         self.undecided = self.undecided.checked_sub(1).expect("each round ends once");
-        self.failed_pulls += u64::from(!by_majority);
+        self.failed_rounds += u64::from(!by_majority);
         self.transferred += u64::from(by_majority);
     }
 
@@ -336,6 +339,11 @@ impl StateTransfer {
 
     /// Whether all requested states are on the local disk.
     pub(super) fn pulled_all(&self) -> bool {
+        self.pulled_all_plain() && self.failed_rounds == 0
+    }
+
+    /// Like [`Self::pulled_all`], but ignores strong keys.
+    pub(super) fn pulled_all_plain(&self) -> bool {
         self.failed_pulls == 0
             && self.to_pull.is_empty()
             && self.pulling.is_empty()

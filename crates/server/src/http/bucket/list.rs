@@ -5,7 +5,6 @@ use http::{Method, StatusCode};
 use serde::Serialize;
 use stator_core::membership::admin::{AdminRequest, AdminResponse};
 
-use super::properties;
 use crate::http::api_state::SharedApi;
 use crate::http::json;
 use crate::http::path::Target;
@@ -17,7 +16,7 @@ use crate::http::query::{ADMIN_TIMEOUT, QueryParams};
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Buckets))]
 pub(in crate::http) struct Document {
     /// The properties of each bucket, sorted by name.
-    buckets: Vec<properties::Document>,
+    buckets: Vec<stator_status::bucket::Document>,
     /// Whether every member was asked. If not, buckets may be missing that were created just before
     /// the other members went down.
     complete: bool,

@@ -3,18 +3,17 @@
 use axum::extract::Request;
 use http::{Method, StatusCode};
 use serde::Serialize;
-use stator_client::RepairsDocument;
-use stator_core::membership::admin::{AdminRequest, AdminResponse, ClusterStatus, MemberStatus};
-use stator_core::token::Partition;
+use stator_client::{Detail, RepairsDocument};
+use stator_core::membership::admin::{AdminRequest, AdminResponse, MemberStatus};
+use stator_status::repairs;
 
-use super::status;
-use crate::http::api_state::{ApiState, SharedApi};
+use crate::http::api_state::SharedApi;
 use crate::http::path::Target;
 use crate::http::problem::{HandlerResult, Intent, Problem};
 use crate::http::query::{ADMIN_TIMEOUT, QueryParams};
 use crate::http::{deadline, json, node};
-use crate::member_state::state_name;
-use crate::regions::local_members;
+use stator_status::member_state::state_name;
+use stator_status::regions::local_members;
 
 /// The members of the cluster.
 #[derive(Clone, Debug, Serialize)]
@@ -76,7 +75,12 @@ pub(in crate::http) async fn handle(api: SharedApi, request: Request) -> Handler
     let AdminResponse::Status(status) = status.map_err(|error| Problem::from_admin(&error))? else {
         return Err(Problem::unexpected_response(Intent::Read));
     };
-    let repairs = if params.flag("repairs")? { Some(repairs(&api, &status).await) } else { None };
+    let repairs = if params.flag("repairs")? {
+        let reports = node::survey(&api, &status, Detail::Sums).await;
+        Some(repairs::document(&api.backend.view(), &status, reports))
+    } else {
+        None
+    };
     let members = if params.all_regions()? {
         status.members.iter().map(Place::from).collect()
     } else {
@@ -85,25 +89,4 @@ pub(in crate::http) async fn handle(api: SharedApi, request: Request) -> Handler
     let document =
         Document { repairs, members, cluster: status.ring.map(|ring| ring.cluster.to_string()) };
     Ok(deadline::with_time(json::response(StatusCode::OK, &document)))
-}
-
-async fn repairs(api: &ApiState, cluster: &ClusterStatus) -> RepairsDocument {
-    let (mut reports, view) = (node::survey(api, cluster).await, api.backend.view());
-    // A partition may have fewer owners than `replicas`, as after a cancelled raise. No repair changes that.
-    let entries = reports.iter_mut().flatten().flat_map(|report| &mut report.node.under_replicated);
-    for entry in entries.flatten() {
-        let partition = Partition::new(entry.partition);
-        if let Some(ring) = view.ring.as_deref().filter(|ring| partition.index() < ring.table.len())
-        {
-            let owners = &view.placement(ring, partition, None).read_ring.table[partition.index()];
-            entry.wanted = entry.wanted.min(owners.len() as u64);
-        }
-    }
-    // A node whose disk hangs can't count its hints.
-    let reports = reports.iter().map(|report| {
-        report.as_ref().filter(|report| !report.disk_stalled).map(|report| &report.node)
-    });
-    let members: Vec<_> =
-        cluster.members.iter().map(|member| status::member(member, None)).collect();
-    RepairsDocument::new(&members, reports)
 }

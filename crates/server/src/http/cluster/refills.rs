@@ -4,14 +4,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use stator_client::Detail;
 use stator_core::coordinator::availability::Availability;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminError, AdminRequest, AdminResponse};
 use stator_core::ring::view::{Suspicion, View};
 use stator_core::ring::{Danger, Plan, StagedChange};
 use stator_core::token::Partition;
+use stator_status::availability::unreadable_replicas;
+use stator_status::node::name_of;
 
-use super::availability::unreadable_replicas;
 use crate::http::api_state::ApiState;
 use crate::http::problem::Problem;
 use crate::http::query::ADMIN_TIMEOUT;
@@ -22,7 +24,7 @@ async fn danger(api: &ApiState, dead: &BTreeSet<NodeId>) -> Result<Option<Danger
     let view = api.backend.view();
     let Some(ring) = view.ring.as_ref().filter(|_| !dead.is_empty()) else { return Ok(None) };
     let cluster = peer::cluster(api).await?;
-    let reports = node::survey(api, &cluster).await;
+    let reports = node::survey(api, &cluster, Detail::Sums).await;
     let mut unreadable = BTreeSet::new();
     for (member, report) in cluster.members.iter().zip(&reports) {
         match report {
@@ -135,7 +137,7 @@ fn require_consent(
     dangers: Vec<Danger>,
     accepted: &BTreeSet<String>,
 ) -> Result<(), Problem> {
-    let names: Vec<String> = nodes.iter().map(|&id| node::name_of(view, id)).collect();
+    let names: Vec<String> = nodes.iter().map(|&id| name_of(view, id)).collect();
     let is_accepted = |(id, name): (&NodeId, &String)| {
         accepted.contains(name) || accepted.contains(&id.to_string())
     };

@@ -4,11 +4,12 @@ use stator_client::DiskDocument;
 use stator_core::membership::admin::{AdminRequest, AdminResponse, MemberStatus};
 use stator_core::ring::Plan;
 
-use super::status::LocalStatus;
 use crate::http::api_state::ApiState;
 use crate::http::problem::{Problem, kind};
 use crate::http::query::ADMIN_TIMEOUT;
 use crate::http::{node, peer};
+use stator_client::Detail;
+use stator_status::cluster::LocalStatus;
 
 /// Describes each node that has too little space for the plan, or that may hold it up.
 pub(in crate::http) async fn warnings(api: &ApiState, plan: &Plan) -> Result<Vec<String>, Problem> {
@@ -31,7 +32,7 @@ pub(in crate::http) async fn warnings(api: &ApiState, plan: &Plan) -> Result<Vec
 /// Nodes that don't report their space are left out, since a move pauses anyway before it fills a disk.
 async fn disks(api: &ApiState) -> Result<Vec<(MemberStatus, DiskDocument)>, Problem> {
     let cluster = peer::cluster(api).await?;
-    let reports = node::survey(api, &cluster).await;
+    let reports = node::survey(api, &cluster, Detail::Sums).await;
     let members = cluster.members.into_iter().zip(reports);
     Ok(members.filter_map(|(member, report)| Some((member, report?.disk?))).collect())
 }

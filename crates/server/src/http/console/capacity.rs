@@ -8,7 +8,7 @@ use stator_core::membership::admin::{MemberState, MemberStatus};
 use super::steps::{self, LastMinute};
 use super::{form, format, plot};
 use crate::http::console_state::{Survey, SurveyEntry};
-use crate::member_state::state_name;
+use stator_status::member_state::state_name;
 
 /// Disk usage of the nodes that responded.
 pub(super) struct Disks<'a> {

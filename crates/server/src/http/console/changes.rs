@@ -21,7 +21,7 @@ use crate::http::api_state::ApiState;
 use crate::http::cluster::{refills, space};
 use crate::http::problem::{Intent, Problem};
 use crate::http::query::ADMIN_TIMEOUT;
-use crate::member_state::state_name;
+use stator_status::member_state::state_name;
 
 pub(super) use submit::handle_post;
 

@@ -31,22 +31,13 @@ impl Survey {
 
     /// The cluster's health, based on the reports of all nodes.
     fn health(&self) -> Health {
-        let statuses =
-            || self.nodes.iter().filter_map(|node| Some(&node.report.as_ref().ok()?.status));
-        Health::with_availability(
-            &self.cluster,
-            self.reports(),
-            self.availability.as_ref(),
-            Some(&self.departing),
-        )
-        .with_clock_refusals(statuses())
-        .with_lost_choices(statuses())
-        .with_losses(statuses())
+        self.report.health(self.availability.as_ref(), Some(&self.departing))
     }
 
     /// Each current problem, with the names of the affected nodes.
     pub(super) fn problems(&self) -> Vec<(&'static str, Vec<&str>)> {
-        let mut problems = needing_attention(self.cluster.members.iter().zip(self.reports()));
+        let mut problems =
+            needing_attention(self.report.cluster.members.iter().zip(self.reports()));
         let low = self.nodes.iter().filter(|node| node.is_low_on_disk());
         let low: Vec<&str> = low.map(|node| &*node.member.name).collect();
         if !low.is_empty() {

@@ -15,7 +15,7 @@ use crate::http::api_state::ApiState;
 use crate::http::console_state::{NodeReport, Survey, SurveyEntry};
 use crate::http::history;
 use crate::http::problem::Problem;
-use crate::member_state::state_name;
+use stator_status::member_state::state_name;
 
 /// The phi at which a node is considered down. The chart's axis ends at twice this value.
 const PHI_DOWN: f64 = stator_core::membership::MembershipConfig::PHI_THRESHOLD;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use maud::{Markup, html};
 use stator_client::StepDocument;
 use stator_core::time::WallTime;
+use stator_status::survey::ClusterReport;
 
 use super::capacity::{self, Disks};
 use super::content::Content;
@@ -27,6 +28,7 @@ pub(super) async fn content(api: &ApiState) -> Result<Content, Problem> {
     let unreachable = nodes.iter().filter(|node| node.report.is_err()).count();
     let panels = html! {
         div class="overview" { (disk_space(&survey, &nodes)) (load(&steps)) (latencies(&steps)) }
+        (regions(&survey.report))
         p class="quiet" {
             "Load and latency: the large figures cover the last minute, the legends the last " (history::SAMPLES_PER_STEP) " s. "
             @if unreachable > 0 { "All figures exclude " (unreachable) " of " (nodes.len()) " nodes, which are unreachable. " }
@@ -58,6 +60,27 @@ fn disk_space(survey: &Survey, nodes: &[&SurveyEntry]) -> Markup {
             (headline(&[(capacity::size(disks.used), "used"), (capacity::size(disks.free), "free")]))
             (capacity::table(survey))
             p class="quiet" { "Last backup: " @if let Some(age) = backup_age { (format::duration(age)) " ago" } @else { "none recorded" } }
+        }
+    }
+}
+
+/// Renders nothing for a single region.
+fn regions(report: &ClusterReport) -> Markup {
+    html! {
+        @if report.regions.len() > 1 {
+            section class="panel" {
+                h2 { "Regions" }
+                ul class="plain" {
+                    @for region in &report.regions {
+                        @let up = report.cluster.members.iter().filter(|member| region.contains(member) && member.is_up());
+                        li {
+                            strong { (region.name) } ": " (up.count()) " of " (region.members.len()) " nodes are up"
+                            @if !region.in_service { ", not in service" }
+                            @if let Some(lag) = report.lag_of(region) { ", lag " (format!("{:.1} s", lag.as_secs_f64())) }
+                        }
+                    }
+                }
+            }
         }
     }
 }

@@ -19,7 +19,7 @@ use super::ring_diagram::RingDiagram;
 use super::{capacity, format, plot, survey};
 use crate::http::api_state::ApiState;
 use crate::http::problem::Problem;
-use crate::member_state::state_name;
+use stator_status::member_state::state_name;
 
 pub(super) struct RingParams {
     partition: Option<u32>,

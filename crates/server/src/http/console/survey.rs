@@ -14,12 +14,14 @@ use stator_core::membership::admin::{
     AdminRequest, AdminResponse, ClusterStatus, MemberState, MemberStatus,
 };
 use stator_core::object::ObjectKey;
+use stator_status::cluster::LocalStatus;
+use stator_status::survey::ClusterReport;
+use stator_status::{availability, regions};
 use tokio::time::{Instant, timeout_at};
 
 use crate::access::PeerScope;
 use crate::http::api_state::ApiState;
 use crate::http::cluster::plan::is_departure;
-use crate::http::cluster::{availability, status};
 use crate::http::console_state::{NodeReport, Survey, SurveyEntry};
 use crate::http::peer::{self, MAX_CONCURRENCY, call};
 use crate::http::problem::Problem;
@@ -50,8 +52,9 @@ pub(super) async fn all(api: &ApiState) -> Result<Arc<Survey>, Problem> {
     }
     let status = cluster(api).await?;
     let shards = api.backend.inspect().await.total;
-    let local = status::LocalStatus::new(&api.backend.view(), &shards);
-    let cluster = status::document(&status, &local);
+    let local = LocalStatus::new(&api.backend.view(), &shards);
+    let cluster = stator_status::cluster::document(&status, &local);
+    let regions = regions::documents(&api.backend.view(), status.members.iter());
     let mut members = status.members;
     if status.ring.is_some_and(|ring| ring.has_several_regions()) {
         // Two regions may use the same names for zones.
@@ -71,8 +74,11 @@ pub(super) async fn all(api: &ApiState) -> Result<Arc<Survey>, Problem> {
         (member, report.as_ref().ok().map(|report| &report.status))
     });
     let availability = availability::document(&api.backend.view(), &reports.collect::<Vec<_>>());
+    let response =
+        |node: &SurveyEntry| Ok(node.report.as_ref().map_err(String::clone)?.status.clone());
+    let report = ClusterReport::new(cluster, regions, nodes.iter().map(response));
     let survey =
-        Arc::new(Survey { fetched_at: Instant::now(), cluster, nodes, departing, availability });
+        Arc::new(Survey { fetched_at: Instant::now(), report, nodes, departing, availability });
     *cached = Some(Arc::clone(&survey));
     Ok(survey)
 }
@@ -90,7 +96,7 @@ async fn departing(api: &ApiState, members: &[MemberStatus]) -> Vec<String> {
 
 async fn fetch_report(api: &ApiState, member: &MemberStatus) -> Result<NodeReport, String> {
     if member.id == api.backend.me() {
-        let status = node::own_report(api).await;
+        let status = node::report(api, Detail::Sums).await;
         let staleness = Some(Arc::unwrap_or_clone(staleness::report(api).await));
         return Ok(NodeReport { status, history: node::history::report(api), staleness });
     }
@@ -112,7 +118,7 @@ pub(super) async fn partitions(
     member: &MemberStatus,
 ) -> Result<NodeDocument, String> {
     if member.id == api.backend.me() {
-        return Ok(node::report(api, node::ListPartitions::Yes).await);
+        return Ok(node::report(api, Detail::Partitions).await.node);
     }
     call(api, member, PeerScope::Status, async |client| {
         let node = client.node(Detail::Partitions).await?;

@@ -10,8 +10,7 @@ use stator_core::time::{Instant, WallTime};
 
 use super::page::{MetricsPage, flag, label, seconds};
 use super::snapshot::MetricsSnapshot;
-use crate::ages::CheckAges;
-use crate::http::node;
+use stator_status::ages::CheckAges;
 
 pub(super) fn write(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
     hints(snapshot, page)?;
@@ -113,7 +112,7 @@ fn by_owner(snapshot: &MetricsSnapshot) -> BTreeMap<String, HintStats> {
 }
 
 pub(super) fn name_of(snapshot: &MetricsSnapshot, node: NodeId) -> String {
-    node::name_of(&snapshot.view, node)
+    stator_status::node::name_of(&snapshot.view, node)
 }
 
 fn regions(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {

@@ -122,7 +122,7 @@ fn components() -> ComponentsBuilder {
     schemas.add::<batch::operation::Written<'static>>();
     schemas.add::<batch::outcome::Line>();
     schemas.add::<bucket::list::Document>();
-    schemas.add::<bucket::properties::Document>();
+    schemas.add::<stator_status::bucket::Document>();
     schemas.add_flattened::<changes::Line>(&[]);
     schemas.add::<stator_client::CancellationDocument>();
     schemas.add::<cluster::Committed>();

@@ -22,7 +22,7 @@ use crate::http::path;
 use crate::http::peer::{self, MAX_CONCURRENCY};
 use crate::http::problem::Problem;
 use crate::http::usage_snapshot::UsageSnapshot;
-use crate::regions::local_members;
+use stator_status::regions::local_members;
 
 /// How long a result is cached, so that the number of requests doesn't grow with the number of readers.
 const CACHE_TTL: Duration = Duration::from_secs(2);

@@ -13,9 +13,9 @@ use stator_node::{Readiness, ServiceLevel};
 use stator_redis::{CommandResult, Failure, Reply, glob};
 
 use super::info::other_subcommand;
-use crate::regions::local_members;
 use crate::resp::api_state::ApiState;
 use crate::resp::channels::SubscriptionKind;
+use stator_status::regions::local_members;
 
 /// The master names listed by `SENTINEL MASTERS`. The other subcommands accept any name.
 pub(in crate::resp) const MASTER_NAMES: [&str; 2] = ["mymaster", "stator"];

@@ -53,6 +53,7 @@ fn settling_requires_recent_complete_authoritative_exchange() {
         completeness: crate::protocol::message::Completeness::Complete,
         pulled_all: true,
         transferred: Some(1),
+        has_caught_up: true,
     };
     assert!(outcome.covers_all_before(since));
     assert!(

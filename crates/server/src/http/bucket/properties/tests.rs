@@ -1,5 +1,8 @@
 use serde_json::json;
 use stator_core::bucket::FixedProperties;
+use stator_core::lifecycle::Lifecycles;
+use stator_core::object::BucketName;
+use stator_status::bucket::{Document, LevelDocument};
 
 use super::*;
 
@@ -14,7 +17,7 @@ fn apply_changes(document: &Value) -> Result<Document, Problem> {
     };
     let mutable = changes.apply(&defaults, None)?;
     let limits = changes.apply_limits(Limits::default()).unwrap_or_default();
-    Ok(super::document(
+    Ok(stator_status::bucket::document(
         &name,
         &BucketProperties { fixed, mutable },
         limits,

@@ -45,7 +45,7 @@ pub(super) fn status() -> PathItems {
     parts::read_only_path(
         "/v1/cluster",
         "getCluster",
-        with_query_params(status, &["availability"]),
+        with_query_params(status, &["availability", "reports"]),
         &[PARAMS, ADMINISTRATION],
     )
 }

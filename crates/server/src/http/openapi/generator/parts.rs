@@ -261,6 +261,11 @@ fn describe_param(name: &str) -> (Schema, &'static str, Value) {
             "Also asks each member, and reports which requests fail.",
             json!("true"),
         ),
+        "reports" => (
+            plain(one_of(&["true", "false"])),
+            "Also asks each member, and includes its report.",
+            json!("true"),
+        ),
         "repairs" => (
             plain(one_of(&["true", "false"])),
             "Also asks each member whether it has hints or repairs for a running one.",
