@@ -11,8 +11,7 @@ use stator_client::{
     Client, Credentials, Endpoint, RingClient, RingOptions, StrongBucket, Tls,
     password_of_environment,
 };
-
-pub(crate) use self::probe::choose;
+use stator_core::object::BucketName;
 use stator_core::quorum::Level;
 
 use crate::cli::{Certificates, Connection, Endpoints};
@@ -20,6 +19,8 @@ use crate::config::{admin_token_from_env, client_key_from_env};
 use crate::failure::Failure;
 use crate::key_format::format_key;
 use crate::prompt;
+
+pub(crate) use self::probe::choose;
 
 /// The reserved user that authenticates with the cluster secret.
 const OPERATOR: &str = "operator";
@@ -149,7 +150,7 @@ impl Connection {
         name: Bytes,
         timeout: Option<Duration>,
     ) -> Result<StrongBucket, Failure> {
-        if !name.starts_with(b"strong.") {
+        if !BucketName::is_strong_name(&name) {
             let text = format!("{} is not a strong bucket", format_key(&name));
             return Err(Failure::usage(text).with_advice(
                 "choose a bucket whose name begins with strong., such as strong.jobs",

@@ -152,7 +152,7 @@ impl Dataset {
         let nodes = clients(&cluster.nodes);
         let reads = self.keys().zip(nodes.iter().cycle());
         let outcomes: Vec<_> = stream::iter(reads)
-            .map(|(key, node)| stator_backup::retry(move || self.check(node, key, 2)))
+            .map(|(key, node)| stator_remote::retry(move || self.check(node, key, 2)))
             .buffer_unordered(CONCURRENCY.get())
             .try_collect()
             .await?;

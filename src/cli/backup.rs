@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use stator_backup::Time;
+use stator_backup::parse_backup_time;
+use stator_tool::backup::format::Time;
 
 use crate::cli::Connection;
 
@@ -56,7 +57,7 @@ pub(crate) enum BackupCommand {
         /// The folder, or s3://BUCKET/FOLDER
         target: String,
         /// Check only this backup, by the time that `stator backup list` shows
-        #[arg(value_name = "TIME")]
+        #[arg(value_name = "TIME", value_parser = parse_backup_time)]
         time: Option<Time>,
         #[command(flatten)]
         key: KeyArgs,
@@ -92,7 +93,7 @@ pub(crate) struct RestoreArgs {
     pub(crate) only: Vec<OsString>,
     /// Restore the last backup that began at or before this time, such as 2026-12-23T08:05:49Z or "2h ago" [default: the
     /// latest]
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, value_name = "TIME", value_parser = parse_backup_time)]
     pub(crate) at: Option<Time>,
     /// Also overwrite objects written since the backup
     #[arg(long)]

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use stator_client::{Conditions, Context, RequestOptions};
+use stator_core::object::BucketName;
 use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
 use stator_core::time::Deadline;
 use stator_core::types::parse_bound;
@@ -165,7 +166,7 @@ impl ConditionArgs {
         let conditions = Conditions { version, fence: self.fence };
         let has_quorum = write.options().quorum != QuorumOptions::default();
         let is_plain = write.context.is_none() && !has_quorum;
-        let is_strong = is_plain && bucket.starts_with(b"strong.");
+        let is_strong = is_plain && BucketName::is_strong_name(bucket);
         (is_strong || conditions != Conditions::default()).then_some(conditions)
     }
 }

@@ -3,6 +3,7 @@
 use serde_json::json;
 use stator_client::Outcome;
 use stator_client::types::Counter;
+use stator_core::object::BucketName;
 
 use crate::cli::AddArgs;
 use crate::failure::{CommandResult, Exit, Failure};
@@ -10,7 +11,7 @@ use crate::output;
 
 pub(super) async fn run(args: AddArgs) -> CommandResult {
     let (bucket, key) = args.object.name()?;
-    let is_strong = bucket.starts_with(b"strong.");
+    let is_strong = BucketName::is_strong_name(&bucket);
     let result = if is_strong {
         args.connection.strong_bucket(bucket, args.timeout).await?.add(key, args.number).await
     } else {

@@ -1,12 +1,14 @@
 //! `stator backup`: creates, lists, verifies and prunes backups.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use serde::Serialize;
-use stator_backup::{
-    Backup, BackupJob, Damage, Outage, Target, TargetOptions, Time, Verdict, prune, save,
-};
+use stator_backup::{Damage, Target, TargetOptions, Verdict, prune};
 use stator_client::human::counted;
+use stator_remote::remote;
+use stator_tool::backup::format::{Backup, Time};
+use stator_tool::backup::{Archive, BackupJob, Outage, save};
 
 use crate::cli::{BackupArgs, BackupCommand, Connection, KeyArgs};
 use crate::commands::files;
@@ -104,7 +106,8 @@ async fn create(args: &BackupArgs) -> CommandResult {
             ),
         });
     };
-    let job = BackupJob::new(client, target, args.wait, report).with_region(args.region.clone());
+    let job = BackupJob::new(remote(&client), Arc::new(target), args.wait, report)
+        .with_region(args.region.clone());
     let progress = |done: u32, total: u32| {
         bar.set_length(total.into());
         bar.set_position(done.into());

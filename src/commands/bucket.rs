@@ -12,6 +12,7 @@ use stator_client::human::name_list;
 use stator_client::{
     BucketDocument, BucketSettings, ClientError, StoredBucketDocument, StoredBucketsDocument, human,
 };
+use stator_tool::bucket::Bucket;
 
 use crate::cli::{BucketCommand, Connection};
 use crate::commands::du;
@@ -175,10 +176,7 @@ fn print(document: &BucketDocument) -> Result<(), Failure> {
 
 /// A property's effective value. Strong buckets ignore the quorum and conflict properties.
 fn property(bucket: &BucketDocument, name: &str) -> String {
-    let is_strong = bucket
-        .get("bucket")
-        .and_then(Value::as_str)
-        .is_some_and(|name| name.starts_with("strong."));
+    let is_strong = Bucket::from(bucket.clone()).is_strong();
     match name {
         "conflicts" if is_strong => "none".to_owned(),
         "quorum" | "r" | "w" | "dw" | "pr" | "pw" | "node_confirms" | "region_confirms"

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use serde_json::Value;
 use stator_backup::export::{Export, Totals, bucket_dir_name};
-use stator_backup::properties;
 use stator_client::human::counted;
+use stator_remote::remote;
+use stator_tool::bucket::Bucket;
 use stator_tool::owners::Owners;
 
 use crate::cli::ExportArgs;
@@ -30,8 +30,8 @@ pub(super) async fn run(args: ExportArgs) -> CommandResult {
     note_file_like_target(&args);
     let started = Instant::now();
     let client = args.connection.client().await?;
-    let owners = Arc::new(Owners::discover(&client).await?);
-    let defaults = properties::defaults(&client).await?;
+    let owners = Arc::new(Owners::discover(&remote(&client)).await?);
+    let defaults = Bucket::defaults(&remote(&client)).await?;
     let list = if args.all { Some(client.buckets().await?) } else { None };
     let mut export = Export {
         client: args.connection.with_failover(client).await?,
@@ -50,14 +50,14 @@ pub(super) async fn run(args: ExportArgs) -> CommandResult {
     let mut failed_buckets = Vec::new();
     if let Some(bucket) = &args.bucket {
         let bucket = Bytes::copy_from_slice(bucket.as_bytes());
-        let properties = export.client.bucket(&bucket).await?;
+        let properties = Bucket::from(export.client.bucket(&bucket).await?);
         export.export_bucket(&bucket, &properties, &args.target, "").await?;
     }
-    for properties in list.iter().flat_map(|list| &list.buckets) {
-        let Some(name) = properties.get("bucket").and_then(Value::as_str) else { continue };
+    for properties in list.iter().flat_map(|list| &list.buckets).cloned().map(Bucket::from) {
+        let name = properties.name();
         let bucket = KeyFormat::Percent.decode(OsStr::new(name))?;
         let dir = args.target.join(bucket_dir_name(&bucket));
-        let result = export.export_bucket(&bucket, properties, &dir, &format!("{name}/")).await;
+        let result = export.export_bucket(&bucket, &properties, &dir, &format!("{name}/")).await;
         match result {
             Err(failure) if !export.is_interrupted => {
                 failed_buckets.push((name.to_owned(), failure));

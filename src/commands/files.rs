@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
-use stator_backup::Progress;
 use stator_client::human::counted;
+use stator_tool::progress::Progress;
 
 use crate::failure::Failure;
 use crate::output;

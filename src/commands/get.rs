@@ -6,6 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use stator_client::{Context, Fetched, Object, ObjectName, Sibling, Siblings};
+use stator_core::object::BucketName;
 use stator_core::quote::shell_path;
 
 use crate::cli::GetArgs;
@@ -35,7 +36,7 @@ pub(super) async fn run(args: GetArgs) -> CommandResult {
         }
         Fetched::NotFound { context } => {
             let detail = match context {
-                _ if bucket.starts_with(b"strong.") => "",
+                _ if BucketName::is_strong_name(&bucket) => "",
                 Some(_) => ": it was deleted or has expired",
                 None => ": it was never written",
             };

@@ -12,6 +12,8 @@ use std::path::Path;
 use bytes::Bytes;
 use stator_backup::import::{self, Address, Input, Layout, RdbOptions, Redis, Stream, Syntax};
 use stator_backup::{MARKER_FILE, is_rdb};
+use stator_core::lifecycle::Databases;
+use stator_core::object::BucketName;
 use stator_core::quote::shell_path;
 
 use crate::cli::{Format, ImportArgs};
@@ -153,8 +155,10 @@ impl Source {
 }
 
 fn is_redis_database(bucket: &[u8]) -> bool {
-    let name = bucket.strip_prefix(b"strong.").unwrap_or(bucket);
-    (0..16).any(|number| name == format!("redis.{number}").as_bytes())
+    let mut names = (0..Databases::COUNT).flat_map(|number| {
+        [BucketName::for_redis_database(number), BucketName::for_strong_redis_database(number)]
+    });
+    names.any(|name| name.as_bytes() == bucket)
 }
 
 /// Rejects paths that look like a backup target, a Redis AOF or a server address.

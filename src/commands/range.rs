@@ -22,7 +22,7 @@ pub(super) async fn run(args: RangeArgs) -> CommandResult {
     let mut remaining = args.limit.unwrap_or(u64::MAX);
     while remaining > 0 {
         query.limit = remaining.min(PAGE_SIZE) as u32;
-        let page = stator_backup::retry(|| set.by_score(&query)).await.map_err(failure)?;
+        let page = stator_remote::retry(|| set.by_score(&query)).await.map_err(failure)?;
         if page.members.is_empty() && query.after.is_none() {
             anstream::eprintln!("note: the key doesn't exist, or has no member in this range");
         }

@@ -7,13 +7,17 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use stator_backup::restore::{
-    Action, BackupKeys, Restore, Selector, Totals, check_buckets, check_listable, delete_newer,
-    describe_buckets, first_gap, prepare, restore_objects, strong_replacements,
-};
-use stator_backup::{Backup, DropWatch, Target};
+use stator_backup::Target;
 use stator_client::human::counted;
 use stator_client::{Client, ObjectName};
+use stator_remote::{Http, remote};
+use stator_tool::backup::format::Backup;
+use stator_tool::cluster::Remote;
+use stator_tool::restore::{
+    self, Action, Restore, Selector, Totals, check_buckets, check_listable, check_options,
+    describe_buckets, prepare, strong_replacements,
+};
+use stator_tool::writer::Writer;
 
 use self::users::Users;
 use crate::cli::RestoreArgs;
@@ -36,16 +40,16 @@ pub(super) async fn run(mut args: RestoreArgs) -> CommandResult {
     let into = args.into.as_ref().map(|name| Bytes::copy_from_slice(name.as_bytes()));
     check_options(&backup, &parts, into.as_ref(), args.delete)?;
     let (client, users) = connect(&mut args, &backup).await?;
-    let mut bucket_renames = strong_replacements(&client, &backup, &parts).await?;
+    let mut bucket_renames = strong_replacements(&remote(&client), &backup, &parts).await?;
     bucket_renames.extend(parts.first().map(|part| part.bucket().clone()).zip(into));
+    let cluster =
+        Remote::new(Http::with_ring(client.clone(), args.connection.ring_client().await?));
     let restore = Arc::new(Restore {
-        client: if args.dry_run { client.clone() } else { client.clone().with_confirmed_reads() },
-        ring: args.connection.ring_client().await?,
+        writer: Writer::new(if args.dry_run { cluster } else { cluster.with_confirmed_reads() }),
         overwrite: args.replace || args.delete,
         deletes: args.delete,
         jobs: args.jobs.get(),
         bucket_renames,
-        drops: DropWatch::default(),
         dry_run: args.dry_run.then_some(if args.connection.json {
             print_json
         } else {
@@ -58,31 +62,18 @@ pub(super) async fn run(mut args: RestoreArgs) -> CommandResult {
     let differences = prepare(&restore, &backup, &parts).await?;
     warn(differences.warnings.iter().chain(&backup.gaps));
     let stop = StopSignals::listen()?.first();
-    let mut totals =
-        Totals { contained: args.delete.then(BackupKeys::default), ..Totals::default() };
+    let mut totals = Totals::default();
     let mut failures = Vec::new();
     let bar = |total| Bar::new(Some(total));
-    let work = async {
-        restore_objects(&target, &backup, &parts, &restore, &mut totals, &mut failures, bar)
-            .await?;
-        // Skip the deletion: keys in a damaged pack, or under a misspelt prefix, would be mistaken for keys
-        // created after the backup.
-        if args.delete && (totals.damaged > 0 || !parts.iter().all(Selector::has_matched)) {
-            anstream::eprintln!(
-                "warning: no key was deleted, since not all of the backup was found"
-            );
-            return Ok(());
-        }
-        delete_newer(&backup, &parts, &restore, &mut totals).await
-    };
+    let work = restore::run(&target, &backup, &parts, &restore, &mut totals, &mut failures, bar);
     tokio::select! {
-        result = work => result?,
+        result = work => warn(result?),
         Ok(signal) = stop => {
             return Err(Failure::new(format!("{signal}: the restore is not complete")).with_advice(RETRY_ADVICE));
         }
     }
     // The restored users may lock this client out, so the check comes first.
-    let drop_check = restore.drops.check(&client).await;
+    let drop_check = restore.writer.check_drops().await;
     if let Some(users) = &users {
         users.finish(&client).await?;
     }
@@ -136,37 +127,6 @@ fn warn(warnings: impl IntoIterator<Item = impl std::fmt::Display>) {
     for warning in warnings {
         anstream::eprintln!("warning: {warning}");
     }
-}
-
-fn check_options(
-    backup: &Backup,
-    parts: &[Selector],
-    into: Option<&Bytes>,
-    delete: bool,
-) -> Result<(), Failure> {
-    if let (true, Some(gap)) = (delete, first_gap(backup, parts)) {
-        return Err(Failure::usage(format!(
-            "--delete needs a complete backup, but in that of {}, {gap}",
-            backup.started_at()
-        ))
-        .with_advice("choose another one with --at, or use --replace"));
-    }
-    let (Some(into), Some(source)) = (into, parts.first().map(Selector::bucket)) else {
-        return Ok(());
-    };
-    if parts.iter().any(|part| part.bucket() != source) {
-        return Err(Failure::usage("--into takes the objects of one bucket")
-            .with_advice("restore each bucket by itself"));
-    }
-    if source.starts_with(b"strong.") && !into.starts_with(b"strong.") {
-        return Err(Failure::usage(format!(
-            "{} is a strong bucket, and {} is not",
-            format_key(source),
-            format_key(into)
-        ))
-        .with_advice("restore into a strong bucket, then use `stator bucket copy`"));
-    }
-    Ok(())
 }
 
 const fn verb(action: Action) -> &'static str {

@@ -2,7 +2,8 @@
 
 use serde_json::{Value, json};
 use stator_client::human::{counted, natural_order};
-use stator_tool::survey::SurveyEntry;
+use stator_remote::remote;
+use stator_status::survey::SurveyEntry;
 use stator_tool::verify::{Reason, Verdict, wait_for_convergence};
 
 use crate::cli::VerifyArgs;
@@ -14,7 +15,8 @@ const MAX_LISTED_PARTITIONS: usize = 8;
 
 /// Polls all nodes until the cluster converges or the timeout expires.
 pub(super) async fn run(args: VerifyArgs) -> CommandResult {
-    let verdict = wait_for_convergence(&args.connection.client().await?, args.timeout).await?;
+    let verdict =
+        wait_for_convergence(&remote(&args.connection.client().await?), args.timeout).await?;
     if args.connection.json {
         output::json(&to_json(&verdict))?;
     } else {

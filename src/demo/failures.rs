@@ -9,7 +9,9 @@ use stator_client::{
     Client, Detail, HintsDocument, NewObject, ObjectName, PartitionDocument, RequestOptions,
 };
 use stator_core::quorum::{Level, QuorumOptions};
-use stator_tool::survey::{Survey, query_status};
+use stator_remote::remote;
+use stator_status::survey::Survey;
+use stator_tool::survey::query_status;
 use stator_tool::verify::{Verdict, wait_for_convergence};
 use tokio::time::Instant;
 
@@ -86,7 +88,7 @@ pub(super) async fn kill_primaries(
         Vec::new()
     } else {
         poll_until(cluster, "no node holds hints for the dead nodes", async || {
-            let survey = query_status(alive[0], Detail::Sums).await.ok()?;
+            let survey = query_status(&remote(alive[0]), Detail::Sums).await.ok()?;
             let held_hints = hints(&survey);
             let has_hints = |name: &&str| held_hints.iter().any(|(_, hints)| hints.owner == *name);
             (victims.iter().all(has_hints) && !is_counting_hints(&survey)).then_some(held_hints)
@@ -141,7 +143,7 @@ pub(super) async fn restart_nodes(
         seconds(ready_time)
     ))?;
     let after = poll_until(cluster, "not all hints were delivered", async || {
-        let survey = query_status(&clients[0], Detail::Sums).await.ok()?;
+        let survey = query_status(&remote(&clients[0]), Detail::Sums).await.ok()?;
         let all_reported =
             survey.nodes.iter().all(|node| node.response.is_ok()) && !is_counting_hints(&survey);
         (all_reported && hints(&survey).is_empty()).then_some(survey)
@@ -193,7 +195,9 @@ pub(super) async fn lose_store(
     let before = replica(client, location.partition).await?;
     ensure_converged(&clients[0]).await?;
     let before_loss =
-        exchange_totals(&query_status(&clients[0], Detail::Sums).await?, |node| node != name);
+        exchange_totals(&query_status(&remote(&clients[0]), Detail::Sums).await?, |node| {
+            node != name
+        });
 
     cluster.kill(victim).await?;
     let store = cluster.delete_store(victim)?;
@@ -204,7 +208,7 @@ pub(super) async fn lose_store(
         .await?;
     let verdict = ensure_converged(&clients[0]).await?;
     let refill_time = start.elapsed();
-    let after = query_status(&clients[0], Detail::Sums).await?;
+    let after = query_status(&remote(&clients[0]), Detail::Sums).await?;
     // The restarted node's counters were reset, so they only count transfers since the loss.
     let total = exchange_totals(&after, |_| true);
     let (objects, bytes) = (total.0 - before_loss.0, total.1 - before_loss.1);
@@ -272,7 +276,7 @@ async fn fill(clients: &[Client]) -> Result<(), Failure> {
 pub(super) async fn ensure_converged(client: &Client) -> Result<Verdict, Failure> {
     let mut timer = StallTimer::new(Instant::now());
     let verdict = loop {
-        let verdict = wait_for_convergence(client, STALL_TIMEOUT).await?;
+        let verdict = wait_for_convergence(&remote(client), STALL_TIMEOUT).await?;
         if verdict.is_converged() {
             return Ok(verdict);
         }

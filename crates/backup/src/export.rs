@@ -15,21 +15,26 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use futures_util::Stream;
 use futures_util::{StreamExt, stream};
 use serde::Serialize;
 use stator_client::{
-    BucketDocument, Client, ClientError, Expiry, Fetched, Head, KeyStream, KeysQuery, Object,
-    ObjectName, RequestOptions, human,
+    Client, ClientError, Expiry, Fetched, Head, KeysQuery, Object, ObjectName, RequestOptions,
+    human,
 };
+use stator_core::object::BucketName;
+use stator_remote::{Machine, remote};
+use stator_tool::bucket::Bucket;
+use stator_tool::cluster::retry;
 use stator_tool::failure::Failure;
 use stator_tool::keys::format_key;
 use stator_tool::owners::Owners;
+use stator_tool::progress::Progress;
 use tokio::sync::oneshot;
 
 use self::dir::ExportDir;
 use crate::files;
 use crate::manifest::{self, Entry, Manifest};
-use crate::progress::Progress;
 use crate::properties;
 
 /// Counts of the listed keys, by outcome.
@@ -89,7 +94,7 @@ pub struct Export {
     pub client: Client,
     pub owners: Arc<Owners>,
     /// The default bucket properties.
-    pub defaults: BucketDocument,
+    pub defaults: Bucket,
     pub jobs: usize,
     /// Receives the name of the signal that interrupts the export.
     pub stop: oneshot::Receiver<&'static str>,
@@ -113,7 +118,7 @@ impl Export {
     pub async fn export_bucket(
         &mut self,
         bucket: &Bytes,
-        properties: &BucketDocument,
+        properties: &Bucket,
         dir: &Path,
         key_prefix: &str,
     ) -> Result<(), Failure> {
@@ -150,10 +155,10 @@ impl Export {
                 dir.display()
             ));
         } else {
-            let properties = properties::encode(properties, defaults);
+            let properties = properties.encode(defaults);
             writer.dir.write_metadata(manifest::PROPERTIES_FILE, properties).await?;
         }
-        let keys = key_stream(client.keys(bucket, KeysQuery::default()));
+        let keys = key_stream(client, bucket);
         let mut writes = std::pin::pin!(
             keys.map(|key| {
                 let writer = Arc::clone(&writer);
@@ -231,14 +236,8 @@ impl Export {
 }
 
 /// Fails if the bucket was dropped since its properties were read, which makes a listing end early.
-async fn check_not_dropped(
-    client: &Client,
-    bucket: &[u8],
-    before: &BucketDocument,
-) -> Result<(), Failure> {
-    let after = files::retry(|| client.bucket(bucket)).await?;
-    let drops = |bucket| properties::number(bucket, "drops").unwrap_or(0);
-    if drops(&after) <= drops(before) {
+async fn check_not_dropped(client: &Client, bucket: &[u8], before: &Bucket) -> Result<(), Failure> {
+    if Bucket::fetch(&remote(client), bucket).await?.drops() <= before.drops() {
         return Ok(());
     }
     Err(Failure::new(format!(
@@ -248,10 +247,12 @@ async fn check_not_dropped(
     .with_advice("only a backup can bring its objects back"))
 }
 
-fn key_stream(keys: KeyStream) -> impl futures_util::Stream<Item = Result<Bytes, Failure>> {
-    stream::try_unfold(keys, async |mut keys| {
-        let next = files::next_key(&mut keys).await?;
-        Ok(next.map(|entry| (entry.key, keys)))
+fn key_stream(
+    client: &Client,
+    bucket: &[u8],
+) -> impl Stream<Item = Result<Bytes, Failure>> + use<> {
+    stream::try_unfold(remote(client).keys(bucket, KeysQuery::default()), async |mut keys| {
+        Ok(retry::next(&Machine, &mut keys).await?.map(|key| (key, keys)))
     })
 }
 
@@ -278,7 +279,7 @@ impl BucketWriter {
             (object, None)
         } else {
             let options = RequestOptions::default();
-            let fetched = files::retry(|| self.client.get(name, &options)).await;
+            let fetched = stator_remote::retry(|| self.client.get(name, &options)).await;
             let object = match fetched.map_err(|error| write_error(&error))? {
                 Fetched::Object(object) => object,
                 Fetched::Siblings(conflict) => {
@@ -310,7 +311,7 @@ impl BucketWriter {
         if let Ok(expiry) = self.owners.expiry(name, head).await {
             return Ok(expiry);
         }
-        let object = files::retry(|| self.client.get_stored(name)).await?;
+        let object = stator_remote::retry(|| self.client.get_stored(name)).await?;
         Ok(match object.values.first().map(|value| value.expiry) {
             Some(Expiry::At(at)) => Some(human::rfc3339(at)),
             Some(_) => None,
@@ -326,7 +327,7 @@ impl BucketWriter {
         name: ObjectName<'_>,
         path: &Path,
     ) -> Result<Option<Object>, WriteError> {
-        if name.bucket.starts_with(b"strong.") {
+        if BucketName::is_strong_name(name.bucket) {
             // ETags of strong keys are small numbers, so they could match those from another cluster.
             return Ok(None);
         }
@@ -336,7 +337,7 @@ impl BucketWriter {
             return Ok(None);
         }
         let Ok(content) = tokio::fs::read(path).await else { return Ok(None) };
-        let fetched = files::retry(|| files::head(&self.client, name)).await;
+        let fetched = stator_remote::retry(|| files::head(&self.client, name)).await;
         let Fetched::Object(object) = fetched.map_err(|error| write_error(&error))? else {
             return Ok(None);
         };

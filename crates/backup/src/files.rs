@@ -1,4 +1,4 @@
-//! Converts between keys and files, with helpers for both import and export.
+//! Converts between keys and files, for import and export.
 //!
 //! A key is a file's path relative to the directory, byte for byte. A key that is absolute or contains `..`
 //! or NUL has no valid path inside the directory.
@@ -6,22 +6,10 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
-use stator_client::{
-    Client, ClientError, Fetched, KeyEntry, KeyStream, ObjectName, RequestOptions,
-};
+use stator_client::{Client, ClientError, Fetched, ObjectName, RequestOptions};
 
-/// How long to keep retrying a rate-limited request.
-const RATE_LIMIT_TIMEOUT: Duration = Duration::from_mins(1);
-
-/// The content type that servers report for a value without one.
-pub(crate) const DEFAULT_CONTENT_TYPE: &str = "application/octet-stream";
-
-/// The maximum number of attempts for a refused request.
-const MAX_ATTEMPTS: u32 = 6;
-/// The delay before the first retry. It doubles each time.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
+pub(crate) use stator_tool::writer::compare::DEFAULT_CONTENT_TYPE;
 
 /// Converts a key to a relative path, or explains why that is impossible.
 pub(crate) fn key_to_path(key: &[u8]) -> Result<PathBuf, &'static str> {
@@ -74,57 +62,6 @@ pub(crate) async fn head(client: &Client, name: ObjectName<'_>) -> Result<Fetche
             client.get(name, &options).await
         }
         result => result,
-    }
-}
-
-/// The retry state of one request.
-struct Backoff {
-    remaining: u32,
-    delay: Duration,
-}
-
-impl Backoff {
-    const INITIAL: Self = Self { remaining: MAX_ATTEMPTS, delay: INITIAL_BACKOFF };
-
-    /// Consumes an attempt and returns whether to retry. An indeterminate request is never retried.
-    fn should_retry(&mut self, error: &ClientError) -> bool {
-        self.remaining -= 1;
-        self.remaining > 0 && error.is_retryable()
-    }
-
-    async fn wait(&mut self) {
-        tokio::time::sleep(self.delay).await;
-        self.delay *= 2;
-    }
-}
-
-/// Retries a request after transient refusals, but never after an indeterminate outcome.
-pub async fn retry<T, Attempt>(mut attempt: impl FnMut() -> Attempt) -> Result<T, ClientError>
-where
-    Attempt: Future<Output = Result<T, ClientError>>,
-{
-    let (mut backoff, started_at) = (Backoff::INITIAL, Instant::now());
-    loop {
-        match attempt().await {
-            Err(ClientError::Problem(problem))
-                if problem.slug == "too-fast" && started_at.elapsed() < RATE_LIMIT_TIMEOUT =>
-            {
-                tokio::time::sleep(problem.retry_after.unwrap_or(INITIAL_BACKOFF)).await;
-            }
-            Err(error) if backoff.should_retry(&error) => backoff.wait().await,
-            result => return result,
-        }
-    }
-}
-
-/// Returns the next key of a listing, retrying transient errors with backoff.
-pub(crate) async fn next_key(keys: &mut KeyStream) -> Result<Option<KeyEntry>, ClientError> {
-    let mut backoff = Backoff::INITIAL;
-    loop {
-        match keys.next().await {
-            Err(error) if backoff.should_retry(&error) => backoff.wait().await,
-            result => return result,
-        }
     }
 }
 

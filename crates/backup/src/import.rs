@@ -1,15 +1,13 @@
 //! Imports objects from a directory ([`dir`]), a JSON or CSV file, or Redis.
 //!
 //! ```text
-//! intake, store, totals    store a source's objects, and account for every record
+//! intake                   stores a source's objects, and accounts for every record
 //! text, json, csv          decode a file and split it into records
 //! lines, records           turn those into objects: lines of an export, or plain records with a key field
 //! rdb, aof, redis, keys    read Redis dump files and live servers
-//! copy                     mirrors one bucket to another
 //! ```
 
 mod aof;
-pub mod copy;
 mod csv;
 pub mod dir;
 mod intake;
@@ -19,9 +17,7 @@ mod lines;
 mod rdb;
 mod records;
 mod redis;
-mod store;
 mod text;
-mod totals;
 
 use std::io::{BufReader, Read};
 use std::path::PathBuf;
@@ -29,20 +25,20 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use stator_client::Client;
+use stator_remote::remote;
 use stator_tool::failure::Failure;
+use stator_tool::import::{Buckets, Importer, Totals};
+use stator_tool::progress::Progress;
 
 use self::intake::{BlockingIntake, Intake, Object};
 use self::records::Records;
-use self::store::{Buckets, Store};
 use self::text::Text;
-use crate::progress::Progress;
 
 pub use self::aof::{refuse_aof, refuse_commands};
 pub use self::csv::is_separator;
 pub use self::rdb::RdbOptions;
 pub use self::redis::{Address, Redis};
 pub use self::text::Encoding;
-pub use self::totals::Totals;
 
 /// An input that is read once, sequentially.
 pub type Input = BufReader<Box<dyn Read + Send>>;
@@ -85,7 +81,7 @@ pub async fn run(
         Stream::Text { layout: Layout::Lines { bucket: None }, .. } => Buckets::Several,
         _ => Buckets::One,
     };
-    let cluster = Arc::new(Store::new(client, buckets));
+    let cluster = Arc::new(Importer::new(&remote(&client), buckets));
     let shared = Arc::clone(&cluster);
     let store = move |Object { bucket, key, values }| {
         let cluster = Arc::clone(&shared);
@@ -104,7 +100,7 @@ pub async fn run(
         Stream::Redis(source) => redis::read(source, intake).await,
     };
     match intake::run(store, jobs, progress, read).await {
-        (totals, Ok(())) => (totals, cluster.check_drops().await),
+        (totals, Ok(())) => (totals, cluster.writer.check_drops().await),
         stopped => stopped,
     }
 }

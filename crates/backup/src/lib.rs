@@ -1,15 +1,14 @@
-//! Copies data out of and into a cluster: backup, [`restore`], [`import`] and [`export`]. This crate is only
-//! a client, and uses no server code. The caller displays progress and results.
+//! The files and formats of backup, [`import`] and [`export`]. `stator-tool` decides about the data; this crate reads
+//! and writes it. The caller displays progress and results.
 //!
 //! ```text
-//! save, prune, verify, restore   create, delete, check and restore backups
-//! publish                        commits a backup, despite concurrent backups and prunes
-//! format, target, seal           file formats, layout and encryption
-//! store, local, s3               storage backends
-//! export, import                 directories and JSON Lines; import also reads Redis, and copies buckets
-//! collection                     splits a large set or map into parts
-//! line, manifest, properties     the formats of exports
-//! rdb                            reads Redis RDB files
+//! prune, verify                delete and check backups
+//! target, seal                 layout and encryption, despite concurrent backups and prunes
+//! store, local, s3             storage backends
+//! export, import               directories and JSON Lines; import also reads Redis
+//! line, manifest, properties   the formats of exports
+//! rdb                          reads Redis RDB files
+//! state_file                   the journal of a bucket copy
 //! ```
 //!
 //! A backup covers a whole cluster, and is stored in a directory or an S3-compatible store:
@@ -22,48 +21,31 @@
 //! claims, deleting, revoked   coordination between backups and prunes
 //! ```
 //!
-//! Like a replica, a backup has a Merkle tree. The next backup therefore reads only the changed leaves
-//! ([`stator_core::backup`]), and refers to earlier packs for the rest. Backups and packs are compressed, and
-//! encrypted if there is a key. A file's name is either its content hash or is verified along with its
-//! contents.
+//! Backups and packs are compressed, and encrypted if there is a key. A file's name is either its content hash or is
+//! verified along with its contents.
 
 mod background;
-mod cluster;
-mod collection;
-mod compare;
-mod drops;
 pub mod export;
 mod files;
-mod format;
 pub mod import;
 pub mod line;
 mod local;
 mod manifest;
-mod outage;
 mod paced;
-mod progress;
 pub mod properties;
 mod prune;
-mod publish;
 mod rdb;
-pub mod restore;
 mod s3;
-mod save;
 mod seal;
-mod settings;
+mod state_file;
 mod store;
 mod target;
+mod time;
 mod verify;
-mod versions;
 
-pub use drops::DropWatch;
-pub use files::retry;
-pub use format::{Backup, Contents, Time};
-pub use outage::Outage;
-pub use progress::Progress;
 pub use prune::{PruneStats, prune};
 pub use rdb::is_rdb;
-pub use save::{BackupJob, save};
-pub use settings::decode_users;
+pub use state_file::state_file;
 pub use target::{MARKER_FILE, Target, TargetOptions};
+pub use time::parse_backup_time;
 pub use verify::{Damage, Verdict, verify};

@@ -14,11 +14,13 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use stator_client::{Expiry, ObjectName, StoredObject, StoredValue, human};
+use stator_core::object::BucketName;
+use stator_tool::keys::format_key;
+
+use crate::files::DEFAULT_CONTENT_TYPE;
 
 pub(crate) use self::members::{members, quoted, scalar_text};
 pub(crate) use self::parse::{parse_time, read};
-use crate::files::DEFAULT_CONTENT_TYPE;
-use stator_tool::keys::format_key;
 
 /// The default content type for `text`.
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -93,7 +95,7 @@ pub fn document<'a>(
 ) -> OutputLine<'a> {
     let mut values: Vec<_> =
         object.values.iter().map(|value| output_value(value, has_ttl)).collect();
-    let is_strong = name.bucket.starts_with(b"strong.");
+    let is_strong = BucketName::is_strong_name(name.bucket);
     let tag = object.etag.as_deref().filter(|_| is_strong);
     OutputLine {
         bucket: format_key(name.bucket),

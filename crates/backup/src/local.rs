@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use stator_tool::backup::WriteRate;
 use stator_tool::failure::Failure;
 
-use crate::paced::{WriteRate, create_file, write_file};
+use crate::paced::{create_file, write_file};
 use crate::store::{CreateOutcome, Entry, Store};
 
 pub(crate) struct LocalStore {

@@ -6,7 +6,9 @@
 use std::fs::File;
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Instant;
+
+use stator_tool::backup::WriteRate;
 
 use crate::background::CHUNK_BYTES;
 use crate::seal::random;
@@ -14,28 +16,6 @@ use crate::store::CreateOutcome;
 
 /// The maximum number of chunks written between two syncs.
 const MAX_CHUNKS_PER_SYNC: usize = 64;
-/// The minimum rate, so that an interrupted backup finishes within seconds.
-const MIN_BYTES_PER_SEC: f64 = 8e6;
-/// The ratio of the write rate to the arrival rate, so that writing is never the bottleneck.
-const HEADROOM: f64 = 1.5;
-
-/// The rate at which a file is written. Unlimited by default.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct WriteRate {
-    seconds_per_byte: f64,
-}
-
-impl WriteRate {
-    /// A rate that keeps up with `bytes` arriving per `interval`.
-    pub(crate) fn for_arrivals(bytes: u64, interval: Duration) -> Self {
-        let seconds_per_byte = interval.as_secs_f64() / bytes.max(1) as f64 / HEADROOM;
-        Self { seconds_per_byte: seconds_per_byte.min(1.0 / MIN_BYTES_PER_SEC) }
-    }
-
-    fn time_for(self, bytes: usize) -> Duration {
-        Duration::from_secs_f64(self.seconds_per_byte * bytes as f64)
-    }
-}
 
 /// Writes `file` atomically and durably. `root` is the backup target's root directory.
 pub(crate) fn write_file(
@@ -126,6 +106,8 @@ fn write_synced(mut file: File, bytes: &[u8], rate: WriteRate) -> io::Result<()>
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]
@@ -154,8 +136,8 @@ mod tests {
     fn write_respects_rate() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let (rate, started_at) =
-            (WriteRate { seconds_per_byte: 0.2 / CHUNK_BYTES as f64 }, Instant::now());
-        write_file(dir.path(), &dir.path().join("a"), &vec![1; 2 * CHUNK_BYTES], rate)
+            (WriteRate::for_arrivals(8_000_000, Duration::from_secs(2)), Instant::now());
+        write_file(dir.path(), &dir.path().join("a"), &vec![1; 26 * CHUNK_BYTES], rate)
             .expect("writable");
         assert!(started_at.elapsed() >= Duration::from_millis(399));
     }

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::Serialize;
+use stator_tool::backup::format::{Backup, Time};
+use stator_tool::backup::{Archive, ReadError};
 use stator_tool::failure::Failure;
 
-use crate::format::{Backup, Time};
 use crate::store::Entry;
-use crate::target::{ReadError, Target};
+use crate::target::Target;
 
 /// The minimum age for deleting an unused pack. Younger packs may belong to a running backup, which would
 /// have to copy them again.
@@ -49,7 +50,11 @@ pub async fn prune(
     keep_last: usize,
     keep_within: Option<Duration>,
 ) -> Result<PruneStats, Failure> {
-    let retention = Retention { keep_last, keep_within, now: Time::now() };
+    let retention = Retention {
+        keep_last,
+        keep_within,
+        now: Time::from_system_time(std::time::SystemTime::now()),
+    };
     let backups = target.backups().await?;
     let last_whole = last_without_gaps(target, &backups).await?;
     let has_expired =

@@ -2,22 +2,25 @@
 
 mod intent;
 mod marker;
+mod publish;
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use prost::Message;
 use stator_core::quote::shell_word;
+use stator_tool::backup::format::{Backup, Pack, Time};
+use stator_tool::backup::{Archive, Conflict, PackNames, ReadError, WriteRate};
 use stator_tool::failure::Failure;
 
 use self::intent::REVOKED_DIR;
 use self::marker::{Key, Marker};
 use crate::background::{Background, CHUNK_BYTES};
-use crate::format::{Backup, Pack, Time};
 use crate::local::LocalStore;
-use crate::paced::{WriteRate, is_partial, write_file};
+use crate::paced::{is_partial, write_file};
 use crate::s3::S3;
 use crate::seal::Seal;
 use crate::store::{Entry, Store, create_once};
@@ -42,21 +45,6 @@ pub struct Target {
     location: String,
     seal: Arc<Seal>,
     background: Background,
-}
-
-/// Why a pack or a backup can't be used.
-#[derive(Debug)]
-pub(crate) enum ReadError {
-    /// The file is missing or corrupt.
-    Damaged(Failure),
-    /// The read failed or was denied. The file may be intact.
-    Unreadable(Failure),
-}
-
-impl From<ReadError> for Failure {
-    fn from((ReadError::Damaged(failure) | ReadError::Unreadable(failure)): ReadError) -> Self {
-        failure
-    }
 }
 
 impl Target {
@@ -116,10 +104,6 @@ impl Target {
         Self { store, location, seal, background: Background::default() }
     }
 
-    pub(crate) fn location(&self) -> &str {
-        &self.location
-    }
-
     /// Fails if the marker was replaced after the target was opened, e.g. by a concurrent first backup with a
     /// different key.
     pub(crate) async fn check_marker(&self) -> Result<(), Failure> {
@@ -169,48 +153,6 @@ impl Target {
         Ok((name, size))
     }
 
-    /// Writes a pack. Returns its name and its size.
-    pub(crate) async fn write_pack(
-        &self,
-        pack: Pack,
-        pace: WriteRate,
-    ) -> Result<(String, u64), Failure> {
-        let (seal, length) = (Arc::clone(&self.seal), pack.encoded_len());
-        let write = self.write_paced("a pack", length, pace, move |yield_now| {
-            let chunks = pack.into_chunks(CHUNK_BYTES).inspect(|_| yield_now());
-            let bytes = seal.seal_chunks("pack", length, chunks)?;
-            let mut hash = blake3::Hasher::new();
-            for chunk in bytes.chunks(CHUNK_BYTES) {
-                yield_now();
-                hash.update(chunk);
-            }
-            Ok((format!("packs/{}", hash.finalize()), bytes))
-        });
-        let (file, size) = write.await?;
-        Ok((file.trim_start_matches("packs/").to_owned(), size))
-    }
-
-    /// Reads a pack and verifies its hash.
-    pub(crate) async fn read_pack(&self, name: &str) -> Result<Pack, ReadError> {
-        let file = format!("packs/{name}");
-        let Ok(hash) = blake3::Hash::from_hex(name) else {
-            return Err(self.damaged("a backup", "it contains an invalid pack name"));
-        };
-        let Some(bytes) = self.store.read(&file).await.map_err(ReadError::Unreadable)? else {
-            return Err(self.damaged(&file, "it is missing"));
-        };
-        let seal = Arc::clone(&self.seal);
-        let task = tokio::task::spawn_blocking(move || {
-            if blake3::hash(&bytes) != hash {
-                return Err("its contents have changed".to_owned());
-            }
-            let plain = seal.open("pack", bytes.into()).map_err(|error| error.to_string())?;
-            Pack::decode(Bytes::from(plain)).map_err(|error| error.to_string())
-        });
-        let result = task.await.map_err(|error| ReadError::Unreadable(Failure::new(error)))?;
-        result.map_err(|reason| self.damaged(&file, reason))
-    }
-
     async fn read_manifest(&self, name: &str) -> Result<Option<Backup>, ReadError> {
         let bytes = self.store.read(name).await.map_err(ReadError::Unreadable)?;
         let Some(bytes) = bytes else { return Ok(None) };
@@ -230,29 +172,6 @@ impl Target {
         create_once(&*self.store, &name, bytes.into()).await
     }
 
-    /// Saves the manifest of an unfinished backup, so that the next backup can resume from it.
-    pub(crate) async fn write_checkpoint(
-        &self,
-        backup: Backup,
-        pace: WriteRate,
-    ) -> Result<(), Failure> {
-        let (seal, length) = (Arc::clone(&self.seal), backup.encoded_len());
-        let write = self.write_paced(UNFINISHED, length, pace, move |yield_now| {
-            let plain = backup.encode_to_vec();
-            let chunks = plain.chunks(CHUNK_BYTES).inspect(|_| yield_now());
-            Ok((UNFINISHED.to_owned(), seal.seal_chunks(UNFINISHED, length, chunks)?))
-        });
-        write.await.map(drop)
-    }
-
-    /// Reads the checkpoint of a running or interrupted backup. Returns `None` if it is superseded by `last`,
-    /// the latest complete backup.
-    pub async fn unfinished(&self, last: Option<Time>) -> Option<Backup> {
-        // A checkpoint is only an optimisation. If it is damaged, the next backup copies more.
-        let manifest = self.read_manifest(UNFINISHED).await.ok().flatten();
-        manifest.filter(|backup| last < Some(backup.started_at()))
-    }
-
     pub(crate) async fn delete_unfinished(&self) -> Result<(), Failure> {
         self.store.delete(UNFINISHED).await
     }
@@ -267,21 +186,9 @@ impl Target {
         self.list_times("backups").await
     }
 
-    /// Lists the start times of all backups, oldest first.
-    pub async fn backups(&self) -> Result<Vec<Time>, Failure> {
-        // List manifests before revocations, because a manifest may be written after its revocation.
-        let manifests = self.manifests().await?;
-        Ok(manifests.difference(&self.list_times(REVOKED_DIR).await?).copied().collect())
-    }
-
     pub(crate) async fn read_backup(&self, time: Time) -> Result<Option<Backup>, ReadError> {
         let manifest = self.read_manifest(&format!("backups/{time}")).await?;
         Ok(manifest.map(|backup| backup.with_time(time)))
-    }
-
-    /// Reads the complete backup taken at `time`. Returns `None` if it doesn't exist or was pruned.
-    pub async fn find(&self, time: Time) -> Result<Option<Backup>, Failure> {
-        Ok(self.read_backup(time).await?)
     }
 
     /// Reads the latest backup that started at or before `time`, or the latest overall if `time` is `None`.
@@ -332,6 +239,86 @@ impl Target {
         let mut files = self.store.list("packs").await?;
         files.retain(|file| blake3::Hash::from_hex(&file.name).is_ok() || is_partial(&file.name));
         Ok(files)
+    }
+}
+
+#[async_trait]
+impl Archive for Target {
+    fn location(&self) -> &str {
+        &self.location
+    }
+
+    async fn backups(&self) -> Result<Vec<Time>, Failure> {
+        // List manifests before revocations, because a manifest may be written after its revocation.
+        let manifests = self.manifests().await?;
+        Ok(manifests.difference(&self.list_times(REVOKED_DIR).await?).copied().collect())
+    }
+
+    async fn find(&self, time: Time) -> Result<Option<Backup>, Failure> {
+        Ok(self.read_backup(time).await?)
+    }
+
+    async fn unfinished(&self, last: Option<Time>) -> Option<Backup> {
+        // A checkpoint is only an optimisation. If it is damaged, the next backup copies more.
+        let manifest = self.read_manifest(UNFINISHED).await.ok().flatten();
+        manifest.filter(|backup| last < Some(backup.started_at()))
+    }
+
+    async fn read_pack(&self, name: &str) -> Result<Pack, ReadError> {
+        let file = format!("packs/{name}");
+        let Ok(hash) = blake3::Hash::from_hex(name) else {
+            return Err(self.damaged("a backup", "it contains an invalid pack name"));
+        };
+        let Some(bytes) = self.store.read(&file).await.map_err(ReadError::Unreadable)? else {
+            return Err(self.damaged(&file, "it is missing"));
+        };
+        let seal = Arc::clone(&self.seal);
+        let task = tokio::task::spawn_blocking(move || {
+            if blake3::hash(&bytes) != hash {
+                return Err("its contents have changed".to_owned());
+            }
+            let plain = seal.open("pack", bytes.into()).map_err(|error| error.to_string())?;
+            Pack::decode(Bytes::from(plain)).map_err(|error| error.to_string())
+        });
+        let result = task.await.map_err(|error| ReadError::Unreadable(Failure::new(error)))?;
+        result.map_err(|reason| self.damaged(&file, reason))
+    }
+
+    async fn write_pack(&self, pack: Pack, pace: WriteRate) -> Result<(String, u64), Failure> {
+        let (seal, length) = (Arc::clone(&self.seal), pack.encoded_len());
+        let write = self.write_paced("a pack", length, pace, move |yield_now| {
+            let chunks = pack.into_chunks(CHUNK_BYTES).inspect(|_| yield_now());
+            let bytes = seal.seal_chunks("pack", length, chunks)?;
+            let mut hash = blake3::Hasher::new();
+            for chunk in bytes.chunks(CHUNK_BYTES) {
+                yield_now();
+                hash.update(chunk);
+            }
+            Ok((format!("packs/{}", hash.finalize()), bytes))
+        });
+        let (file, size) = write.await?;
+        Ok((file.trim_start_matches("packs/").to_owned(), size))
+    }
+
+    async fn write_checkpoint(&self, backup: Backup, pace: WriteRate) -> Result<(), Failure> {
+        let (seal, length) = (Arc::clone(&self.seal), backup.encoded_len());
+        let write = self.write_paced(UNFINISHED, length, pace, move |yield_now| {
+            let plain = backup.encode_to_vec();
+            let chunks = plain.chunks(CHUNK_BYTES).inspect(|_| yield_now());
+            Ok((UNFINISHED.to_owned(), seal.seal_chunks(UNFINISHED, length, chunks)?))
+        });
+        write.await.map(drop)
+    }
+
+    async fn pack_names(&self) -> Result<PackNames, Failure> {
+        // Read intents before packs, because a prune withdraws its intent after its last delete.
+        let condemned = self.condemned_packs().await?;
+        let present = self.packs().await?.into_iter().map(|pack| pack.name).collect();
+        Ok(PackNames { present, condemned })
+    }
+
+    async fn publish(&self, backup: &Backup) -> Result<Result<(), Conflict>, Failure> {
+        publish::publish(self, backup).await
     }
 }
 

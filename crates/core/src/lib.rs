@@ -87,6 +87,7 @@ pub mod shard;
 
 // 4.8: gossip, failure detection and agreement on the ring.
 pub mod membership;
+pub mod offline;
 
 // The test driver is shared with the cost tests, so it refers to this crate by its external name.
 #[cfg(test)]

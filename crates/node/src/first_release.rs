@@ -138,7 +138,7 @@ mod tests {
                 let reply = responder.reply(&hello).expect("it fits");
                 stream.write_all(&reply.message).expect("written");
             });
-            is_too_old(&address, &keyring, Duration::from_secs(600))
+            is_too_old(&address, &keyring, Duration::from_mins(10))
         })
     }
 

@@ -13,6 +13,7 @@ mod writer;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use histogram::{LatencyHistogram, SiblingHistogram};
 use parking_lot::Mutex;
 use stator_core::identity::NodeId;
 use stator_core::membership::effect::MembershipObservation;
@@ -30,8 +31,6 @@ pub use writer::WriterStats;
 pub(crate) use apis::ApiCounters;
 pub(crate) use buckets::BucketCounters;
 pub(crate) use writer::WriterCounters;
-
-use histogram::{LatencyHistogram, SiblingHistogram};
 
 /// A snapshot of a node's statistics. Counts are since the node started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -6,7 +6,6 @@ use stator_core::membership::admin::MemberState;
 use stator_core::object::ObjectKey;
 use stator_core::ring::Ring;
 use stator_core::ring::view::View;
-
 use stator_status::member_state::state_name;
 
 /// Locates an object in this node's region, or in all. Returns `None` if the view has no ring.

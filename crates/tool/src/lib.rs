@@ -1,20 +1,35 @@
-//! Code shared by the `stator` commands, `stator-backup` and `stator-bench`. Nothing here prints or parses
-//! flags.
+//! The logic of the operator's commands. It reaches a cluster and a clock only through [`cluster::Cluster`], so the
+//! simulator runs it as it is shipped. Nothing here prints or parses flags.
 //!
 //! ```text
-//! failure  exit statuses; a failure's cause and advice
-//! keys     keys as text
-//! text     sizes, lists of partitions and times to live as text
-//! survey   queries every member of a cluster for its status
-//! verify   whether the replicas agree, and whether a node can be stopped
-//! owners   the members' own copies of an object
-//! wire     connections to servers, plain or with TLS
+//! backup, restore   read a cluster into an archive, and write it back
+//! import, copy      store objects from elsewhere; mirror one bucket to another
+//! rescue            merges a removed node's rows
+//! verify            whether the replicas agree, and whether a node can be stopped
+//!
+//! writer            writes whole objects, for a restore, an import or a copy
+//! bucket, drops     a bucket's properties; whether it was dropped meanwhile
+//! versions          keeps the versions of strong keys rising
+//! survey, owners    every member's report; their own copies of an object
+//! cluster           the way to a cluster
+//! failure, progress exit statuses and advice; events for the user
+//! keys, text        keys, sizes and times as text
 //! ```
 
+pub mod backup;
+pub mod bucket;
+pub mod cluster;
+pub mod copy;
+pub mod drops;
 pub mod failure;
+pub mod import;
 pub mod keys;
 pub mod owners;
+pub mod progress;
+pub mod rescue;
+pub mod restore;
 pub mod survey;
 pub mod text;
 pub mod verify;
-pub mod wire;
+mod versions;
+pub mod writer;

@@ -1,25 +1,24 @@
 //! Reads each member's local copy of an object, which reveals more detail than a get.
 
 use std::collections::BTreeMap;
-use std::time::SystemTime;
 
 use stator_client::{
-    Client, ClientError, Detail, Head, MemberDocument, ObjectName, ReplicaDocument,
-    VersionDocument, human,
+    ClientError, Detail, Head, MemberDocument, ObjectName, ReplicaDocument, VersionDocument, human,
 };
 
+use crate::cluster::Remote;
 use crate::survey;
 
 /// Clients for the cluster members that are reachable from this machine.
 pub struct Owners {
-    client: Client,
+    client: Remote,
     /// A client for each member, by node id.
-    members: BTreeMap<String, Client>,
+    members: BTreeMap<String, Remote>,
 }
 
 impl Owners {
     /// Lists the members through `client`, and keeps those that respond.
-    pub async fn discover(client: &Client) -> Result<Self, ClientError> {
+    pub async fn discover(client: &Remote) -> Result<Self, ClientError> {
         let reachable: Vec<MemberDocument> = match survey::query_status(client, Detail::Sums).await
         {
             Ok(survey) => {
@@ -33,21 +32,21 @@ impl Owners {
             Err(error) => return Err(error),
         };
         let members = reachable.into_iter().filter_map(|member| {
-            let endpoint = client.endpoint().of_member(&member.http).ok()?;
-            Some((member.id, Client::new(endpoint)))
+            let node = client.member(&member, None).ok()?;
+            Some((member.id, node))
         });
         Ok(Self { client: client.clone(), members: members.collect() })
     }
 
     /// Returns the object's copy from each reachable and readable replica.
     pub async fn copies(&self, name: ObjectName<'_>) -> Result<Vec<ReplicaDocument>, String> {
-        let location = self.client.locate(name).await.map_err(|error| error.to_string())?;
+        let primaries = self.client.primaries(name).await.map_err(|error| error.to_string())?;
         let mut copies = Vec::new();
         let mut reason = "none of its replicas can be reached".to_owned();
-        for owner in &location.primaries {
-            let Some(member) = self.members.get(&owner.id) else { continue };
+        for owner in &primaries {
+            let Some(member) = self.members.get(owner) else { continue };
             match member.replica(name).await {
-                Ok(copy) if copy.id != owner.id => {}
+                Ok(copy) if copy.id != *owner => {}
                 Ok(copy) if copy.counts => copies.push(copy),
                 Ok(copy) => {
                     reason = format!("{} is still being refilled: try again later", copy.name);
@@ -71,7 +70,7 @@ impl Owners {
         if let Some(state) = local.state.filter(|state| state.digest == tag) {
             return Ok(state.siblings.into_iter().find_map(|version| version.expires_at));
         }
-        let now = human::rfc3339(SystemTime::now());
+        let now = human::rfc3339(self.client.now());
         let is_live = |version: &VersionDocument| {
             !version.deleted && version.expires_at.as_ref().is_none_or(|at| *at > now)
         };

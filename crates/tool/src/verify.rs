@@ -16,12 +16,15 @@ mod safe_to_stop;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use stator_client::{Client, ClientError, Detail, NodeDocument, PartitionDocument};
-use tokio::time::{Instant, sleep};
+use stator_client::{ClientError, Detail, NodeDocument, PartitionDocument};
+use stator_core::time::Instant;
+use stator_status::survey::{Survey, SurveyEntry};
 
-use crate::survey::{Survey, SurveyEntry, query_all, query_status};
+use crate::cluster::Remote;
+use crate::survey::{query_all, query_status};
+
 pub use reason::Reason;
-pub use safe_to_stop::until_safe_to_stop;
+pub use safe_to_stop::{Obstacle, obstacles, until_safe_to_stop};
 
 /// The delay between polls of the cluster.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -48,39 +51,41 @@ impl Verdict {
 /// Polls the cluster until it converges or `timeout` expires. Fails only if the node that lists the members
 /// doesn't respond to the first request.
 pub async fn wait_for_convergence(
-    client: &Client,
+    client: &Remote,
     timeout: Duration,
 ) -> Result<Verdict, ClientError> {
-    let started_at = Instant::now();
+    let started_at = client.instant();
     let mut tracker = ConvergenceTracker::default();
-    let mut requested_at = Instant::now();
+    let mut requested_at = client.instant();
     let mut survey = query_status(client, Detail::Partitions).await?;
     loop {
-        let status = tracker.observe(&survey, requested_at);
+        let status = tracker.observe(&survey, requested_at, client.instant());
         let status = match status {
             Convergence::Converged if let Some(reason) = check_settled(client).await => {
                 Convergence::Blocked(vec![reason])
             }
             status => status,
         };
-        let timed_out = started_at.elapsed() >= timeout;
+        let timed_out = client.elapsed(started_at) >= timeout;
         match status {
-            Convergence::Converged => return Ok(verdict(Vec::new(), survey, started_at)),
+            Convergence::Converged => {
+                return Ok(verdict(Vec::new(), survey, client.elapsed(started_at)));
+            }
             Convergence::Blocked(reasons) if timed_out => {
-                return Ok(verdict(reasons, survey, started_at));
+                return Ok(verdict(reasons, survey, client.elapsed(started_at)));
             }
             // A clean poll is always followed by a confirming one, even after the timeout.
-            Convergence::Unconfirmed | Convergence::Blocked(_) => sleep(POLL_INTERVAL).await,
+            Convergence::Unconfirmed | Convergence::Blocked(_) => client.sleep(POLL_INTERVAL).await,
         }
         survey = loop {
-            requested_at = Instant::now();
+            requested_at = client.instant();
             match query_status(client, Detail::Partitions).await {
                 Ok(next) => break next,
-                Err(error) if started_at.elapsed() >= timeout => {
+                Err(error) if client.elapsed(started_at) >= timeout => {
                     let lost = Reason::Lost { cause: error.to_string() };
-                    return Ok(verdict(vec![lost], survey, started_at));
+                    return Ok(verdict(vec![lost], survey, client.elapsed(started_at)));
                 }
-                Err(_) => sleep(POLL_INTERVAL).await,
+                Err(_) => client.sleep(POLL_INTERVAL).await,
             }
         };
     }
@@ -88,9 +93,12 @@ pub async fn wait_for_convergence(
 
 /// Asks each member whether a ring change is in progress. The seed may know of its end first, and the others would wait for
 /// the seed if it were stopped then.
-async fn check_settled(seed: &Client) -> Option<Reason> {
-    let query = async |client: Client| {
-        Ok((client.node_report(Detail::Sums).await?.node, client.cluster().await?.transition))
+async fn check_settled(seed: &Remote) -> Option<Reason> {
+    let query = |client: Remote| async move {
+        Ok((
+            client.node_report(Detail::Sums).await?.node,
+            client.overview().await?.cluster.transition,
+        ))
     };
     let survey = match query_all(seed, query, |(node, _)| (&node.id, &node.name)).await {
         Ok(survey) => survey,
@@ -128,8 +136,13 @@ struct ConvergenceTracker {
 }
 
 impl ConvergenceTracker {
-    /// Evaluates the reports from a poll that started at `requested_at`.
-    fn observe(&mut self, survey: &Survey, requested_at: Instant) -> Convergence {
+    /// Evaluates the reports from a poll that took from `requested_at` to `answered_at`.
+    fn observe(
+        &mut self,
+        survey: &Survey,
+        requested_at: Instant,
+        answered_at: Instant,
+    ) -> Convergence {
         let mut reasons = node_problems(survey);
         let reports = partition_reports(survey);
         if !reasons.is_empty() {
@@ -143,10 +156,10 @@ impl ConvergenceTracker {
         let hint_reasons = self.check_hints(survey);
         let was_drained = self.drained_at.is_some();
         if hint_reasons.is_empty() && !was_drained {
-            self.drained_at = Some(Instant::now());
+            self.drained_at = Some(answered_at);
         }
         if let Some(since) = self.drained_at.filter(|_| was_drained) {
-            let age = requested_at.saturating_duration_since(since);
+            let age = requested_at.since(since);
             let in_sync = reports
                 .iter()
                 .filter(|(_, replicas)| roots_match(replicas) || recently_compared(replicas, age));
@@ -182,7 +195,7 @@ impl ConvergenceTracker {
     fn check_hints(&mut self, survey: &Survey) -> Vec<Reason> {
         let mut reasons = Vec::new();
         for (name, report) in node_reports(&survey.nodes) {
-            if report.hints.is_empty() && !report.counting_hints {
+            if !report.may_have_hints_for(|_| true) {
                 self.drained_nodes.insert(name.to_owned());
             }
             if !self.drained_nodes.contains(name) {
@@ -204,13 +217,13 @@ fn pending_hints(name: &str, report: &NodeDocument) -> Vec<Reason> {
     hints.chain(counting).collect()
 }
 
-fn verdict(reasons: Vec<Reason>, survey: Survey, started_at: Instant) -> Verdict {
+fn verdict(reasons: Vec<Reason>, survey: Survey, elapsed: Duration) -> Verdict {
     Verdict {
         reasons,
         ring_version: newest_ring(&survey),
         partitions: ring_partitions(&survey),
         nodes: survey.nodes,
-        elapsed: started_at.elapsed(),
+        elapsed,
     }
 }
 

@@ -55,17 +55,18 @@ use stator_core::protocol::copy::Copied;
 use stator_core::protocol::message::ShardMessage;
 use stator_core::ring::Ring;
 
-pub use self::call::CallDecodeError;
 use self::generated::client::{CallMessage, ResponseMessage};
 use self::generated::common::RingMessage;
 use self::generated::peer::{
     AccessMessage, CopyResponseMessage, FactsMessage, MembershipFrame, ShardFrame, VotesMessage,
 };
-pub use self::pubsub::{PubSubMessage, decode_pubsub, encode_pubsub};
 use self::shard::compact;
-pub use self::shard::encoder::ShardEncoder;
 use crate::client::{ClientCall, NodeResponse};
 use crate::error::WireError;
+
+pub use self::call::CallDecodeError;
+pub use self::pubsub::{PubSubMessage, decode_pubsub, encode_pubsub};
+pub use self::shard::encoder::ShardEncoder;
 
 pub fn encode_call(call: &ClientCall, out: &mut BytesMut) {
     append(&CallMessage::from(call), out);

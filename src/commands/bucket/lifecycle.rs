@@ -7,11 +7,14 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use serde_json::json;
-use stator_backup::Progress;
-use stator_backup::import::Totals;
-use stator_backup::import::copy::BucketCopy;
+use stator_backup::state_file;
 use stator_client::Client;
 use stator_client::human::counted;
+use stator_core::object::BucketName;
+use stator_remote::remote;
+use stator_tool::copy::BucketCopy;
+use stator_tool::import::Totals;
+use stator_tool::progress::Progress;
 use tokio::sync::Notify;
 
 use crate::cli::{Connection, CopyArgs};
@@ -33,15 +36,14 @@ pub(super) async fn copy(args: CopyArgs) -> CommandResult {
     let [source, target] =
         [&args.source, &args.target].map(|name| Bytes::copy_from_slice(name.as_bytes()));
     let copy = BucketCopy {
-        client,
+        client: remote(&client),
         source,
         target,
         jobs: args.jobs.get(),
         follow: args.follow,
         overwrite: args.overwrite,
         skip_repairs: args.skip_repairs,
-        state_file: args.state_file,
-        state_dir: state_dir(),
+        open_journal: state_file(args.state_file, state_dir()),
     };
     copy.prepare(super::parse_settings(&args.settings)).await?;
     let (stop, bar) = (StopSignals::listen()?.first(), Bar::new(None));
@@ -132,7 +134,7 @@ async fn confirm(client: &Client, name: &str) -> Result<(), Failure> {
 
 pub(super) async fn make_strong(database: u8, connection: &Connection) -> CommandResult {
     connection.admin_client().await?.make_strong(database).await?;
-    let bucket = format!("strong.redis.{database}");
+    let bucket = BucketName::for_strong_redis_database(database).to_string();
     if connection.json {
         output::json(&json!({ "database": database, "bucket": bucket }))?;
     } else {

@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 use stator_client::{AcknowledgedLoss, Client, ClientError, Detail};
-use stator_tool::survey::{SurveyEntry, query_all, query_status};
+use stator_remote::query_members;
+use stator_remote::remote;
+use stator_status::survey::SurveyEntry;
+use stator_tool::survey::query_status;
 
 use crate::cli::Connection;
 use crate::failure::{CommandResult, Exit, Failure};
@@ -14,7 +17,7 @@ pub(super) async fn run(connection: Connection) -> CommandResult {
     let client = connection.admin_client().await?;
     let cluster = client.cluster_id().await?;
     // A replica records a loss only once it is readable.
-    let status = query_status(&client, Detail::Sums).await?;
+    let status = query_status(&remote(&client), Detail::Sums).await?;
     if let Some(node) = status.responses().find(|node| node.not_counting > 0) {
         let text = format!("{} is still being filled, and may report a loss later", node.name);
         return Err(
@@ -22,7 +25,7 @@ pub(super) async fn run(connection: Connection) -> CommandResult {
         );
     }
     let query = async |node: Client| acknowledge(&node.with_cluster(cluster.as_deref())).await;
-    let survey = query_all(&client, query, |loss| (&loss.id, &loss.name)).await?;
+    let survey = query_members(&client, query, |loss| (&loss.id, &loss.name)).await?;
     let partitions: BTreeSet<u32> =
         survey.responses().flat_map(|loss| loss.partitions.iter().copied()).collect();
     let failures: Vec<String> = (survey.nodes.iter())

@@ -8,7 +8,7 @@ use stator_client::NodeReport;
 use stator_client::human::name_list;
 use stator_client::zones::is_large;
 use stator_core::feature::DataFormat;
-use stator_tool::survey::Survey;
+use stator_status::survey::Survey;
 
 pub(super) struct Inventory {
     pub(super) releases: Vec<Release>,

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use serde::Serialize;
-use serde_json::Value;
 use stator_client::human::counted;
 use stator_client::timer::timeout;
 use stator_client::{BucketDocument, Client, StoredBucketDocument};
+use stator_tool::bucket::Bucket;
 
 /// The timeout for listing buckets and for fetching their usage. It is short because both requests wait for
 /// unresponsive members, and the status is needed most during an outage.
@@ -49,16 +49,14 @@ fn select_legacy(buckets: &[BucketDocument], stored: &[StoredBucketDocument]) ->
         let counts = stored.iter().find(|counts| counts.bucket == name);
         let is_empty = counts.is_some_and(|counts| counts.exact && counts.stored.objects == 0);
         let conflicts = counts.map(|counts| counts.stored.conflicts);
-        (!is_empty).then(|| LegacyBucket { bucket: name.to_owned(), conflicts })
+        (!is_empty).then_some(LegacyBucket { bucket: name, conflicts })
     });
     legacy.collect()
 }
 
-/// Returns the bucket's name if it is a legacy bucket. These are recognised by `conflicts=siblings`, which a
-/// bucket created as strong never has.
-fn legacy_name(bucket: &BucketDocument) -> Option<&str> {
-    let name = bucket.get("bucket").and_then(Value::as_str)?;
-    (name.starts_with("strong.") && *bucket.get("conflicts")? == "siblings").then_some(name)
+fn legacy_name(document: &BucketDocument) -> Option<String> {
+    let bucket = Bucket::from(document.clone());
+    bucket.is_legacy().then(|| bucket.name().to_owned())
 }
 
 #[cfg(test)]

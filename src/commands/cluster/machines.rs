@@ -4,18 +4,31 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::Serialize;
-use stator_client::NodeReport;
+use stator_client::{MemberDocument, NodeReport};
 use stator_core::time::MAX_CLOCK_SKEW;
-use stator_tool::survey::Survey;
+use stator_status::survey::Survey;
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "fault", rename_all = "snake_case")]
 pub(super) enum MachineFault {
-    WrongClock { node: String, offset_ms: i64 },
-    DiskStalled { node: String },
-    LaggingClock { node: String },
-    MovePaused { node: String },
-    ChangeNeedsSpace { node: String },
+    WrongClock {
+        node: String,
+        offset_ms: i64,
+    },
+    DiskStalled {
+        node: String,
+    },
+    LaggingClock {
+        node: String,
+        #[serde(skip)]
+        is_down: bool,
+    },
+    MovePaused {
+        node: String,
+    },
+    ChangeNeedsSpace {
+        node: String,
+    },
 }
 
 impl MachineFault {
@@ -36,7 +49,10 @@ impl MachineFault {
                     "The clock of {node} is {amount} {direction} the cluster's time, which {node} uses instead: check NTP"
                 )
             }
-            Self::LaggingClock { node } => format!(
+            Self::LaggingClock { node, is_down: true } => {
+                format!("Expired data is freed late while {node} is down")
+            }
+            Self::LaggingClock { node, .. } => format!(
                 "Expired data is freed late, since the clock of {node} is slow or not yet measured: start or upgrade {node}, or check NTP"
             ),
             Self::MovePaused { node } => format!(
@@ -54,15 +70,18 @@ impl MachineFault {
     }
 }
 
-fn faults_in(reports: &[&NodeReport]) -> Vec<MachineFault> {
+fn faults_in(reports: &[&NodeReport], members: &[MemberDocument]) -> Vec<MachineFault> {
     let lagging: BTreeSet<&String> =
         reports.iter().flat_map(|report| &report.lagging_clocks).collect();
-    let lagging = lagging.into_iter().map(|node| MachineFault::LaggingClock { node: node.clone() });
+    let lagging = lagging.into_iter().map(|node| {
+        let is_down = members.iter().any(|member| member.name == *node && member.is_down());
+        MachineFault::LaggingClock { node: node.clone(), is_down }
+    });
     reports.iter().copied().flat_map(MachineFault::from_report).chain(lagging).collect()
 }
 
 pub(super) fn faults(reports: &Survey<NodeReport>, is_cancelled: bool) -> Vec<MachineFault> {
-    let mut faults = faults_in(&reports.responses().collect::<Vec<_>>());
+    let mut faults = faults_in(&reports.responses().collect::<Vec<_>>(), &reports.cluster.members);
     if let Some(change) = &reports.cluster.transition {
         let low = reports
             .responses()
@@ -89,10 +108,12 @@ mod tests {
     fn lagging_clock_is_reported_once() {
         let report = json!({ "name": "n1", "id": "1", "lagging_clocks": ["n3"] });
         let report: NodeReport = serde_json::from_value(report).expect("a report");
-        assert_eq!(
-            faults_in(&[&report, &report]),
-            [MachineFault::LaggingClock { node: "n3".to_owned() }]
-        );
+        for (state, mentions_ntp) in [("up", true), ("down", false)] {
+            let member = serde_json::from_value(json!({ "name": "n3", "id": "3", "state": state }));
+            let faults = faults_in(&[&report, &report], &[member.expect("a member")]);
+            assert_eq!(faults.len(), 1);
+            assert_eq!(faults[0].advice().contains("NTP"), mentions_ntp);
+        }
     }
 
     #[test]

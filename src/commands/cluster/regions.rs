@@ -1,8 +1,10 @@
 //! The parts of `stator cluster` that concern whole regions.
 
+use serde::Serialize;
 use stator_client::human::name_list;
 use stator_client::{Client, MemberDocument, RegionDocument, StageRequest};
-use stator_tool::survey::SurveyEntry;
+use stator_status::survey::ClusterReport;
+use stator_status::survey::SurveyEntry;
 
 use crate::failure::Failure;
 
@@ -58,10 +60,38 @@ async fn members(client: &Client, name: &str) -> Result<Vec<MemberDocument>, Fai
     Ok(members)
 }
 
+/// A region in `stator cluster status`.
+#[derive(Serialize)]
+pub(super) struct Region {
+    #[serde(flatten)]
+    document: RegionDocument,
+    /// The age of the oldest write that it may lack.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lag_ms: Option<u64>,
+}
+
+impl Region {
+    pub(super) fn new(document: &RegionDocument, report: &ClusterReport) -> Self {
+        Self {
+            document: document.clone(),
+            lag_ms: report.lag_of(document).map(|lag| lag.as_millis() as u64),
+        }
+    }
+
+    fn heading(&self) -> String {
+        let name = &self.document.name;
+        match self.lag_ms {
+            _ if !self.document.in_service => format!("region {name} (not in service)"),
+            Some(millis) => format!("region {name} (lag {:.1} s)", millis as f64 / 1e3),
+            None => format!("region {name}"),
+        }
+    }
+}
+
 /// Groups the nodes for `stator cluster status`. With a single region, there is one group without a heading.
 pub(super) fn group(
     nodes: &[SurveyEntry],
-    regions: &[RegionDocument],
+    regions: &[Region],
 ) -> Vec<(Option<String>, Vec<SurveyEntry>)> {
     if regions.len() < 2 {
         return vec![(None, nodes.to_vec())];
@@ -69,9 +99,9 @@ pub(super) fn group(
     let mut groups = Vec::new();
     let mut others = nodes.to_vec();
     for region in regions {
-        let state = if region.in_service { "" } else { " (not in service)" };
-        let members = others.extract_if(.., |node| region.contains(&node.member)).collect();
-        groups.push((Some(format!("region {}{state}", region.name)), members));
+        let members =
+            others.extract_if(.., |node| region.document.contains(&node.member)).collect();
+        groups.push((Some(region.heading()), members));
     }
     groups.extend((!others.is_empty()).then(|| (Some("without a region".to_owned()), others)));
     groups

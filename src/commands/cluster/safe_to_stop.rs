@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use serde_json::json;
-use stator_backup::properties::number;
+use stator_client::Client;
 use stator_client::human::name_list;
-use stator_client::{BucketDocument, Client};
+use stator_remote::remote;
+use stator_tool::bucket::Bucket;
 use stator_tool::verify::until_safe_to_stop;
 
 use crate::cli::Connection;
@@ -15,7 +16,7 @@ use crate::output;
 /// Reports the result through the exit status, and prints the reasons if the node can't be stopped.
 pub(super) async fn run(node: &str, timeout: Duration, connection: Connection) -> CommandResult {
     let client = connection.client().await?;
-    let Some(check) = until_safe_to_stop(&client, node, timeout).await? else {
+    let Some(check) = until_safe_to_stop(&remote(&client), node, timeout).await? else {
         return Err(Failure::new(format!("{node} is not a member of this cluster"))
             .with_advice("see `stator cluster status`; a node that has left can be stopped"));
     };
@@ -42,13 +43,9 @@ pub(super) async fn run(node: &str, timeout: Duration, connection: Connection) -
 /// These buckets can never spare a node, so they don't affect the exit status: an upgrade would wait for ever.
 async fn warn_of_fragile_buckets(client: &Client) {
     let Ok(list) = client.buckets().await else { return };
-    let needs_all_replicas = |bucket: &&BucketDocument| {
-        ["r", "w", "pr", "pw", "dw"]
-            .iter()
-            .any(|quorum| number(bucket, quorum) >= number(bucket, "n"))
-    };
-    let fragile = list.buckets.iter().filter(needs_all_replicas);
-    let names = name_list(fragile.filter_map(|bucket| bucket.get("bucket")?.as_str()));
+    let fragile: Vec<Bucket> =
+        list.buckets.into_iter().map(Bucket::from).filter(Bucket::needs_all_replicas).collect();
+    let names = name_list(fragile.iter().map(Bucket::name));
     if !names.is_empty() {
         anstream::eprintln!(
             "warning: requests may fail meanwhile in the buckets whose quorums need all replicas: {names}"

@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 use stator_client::human::natural_order;
 use stator_client::{Client, EstimateDocument, SpreadDocument, StalenessDocument, StalenessQuery};
-use stator_tool::survey::{Survey, SurveyEntry, query_all};
+use stator_remote::query_members;
+use stator_status::survey::{Survey, SurveyEntry};
 
 use crate::cli::Connection;
 use crate::failure::{CommandResult, Exit, Failure};
@@ -15,7 +16,7 @@ pub(super) async fn run(query: StalenessQuery, connection: Connection) -> Comman
     // Try one node first, so that an invalid query produces a single error instead of one per node.
     client.staleness(&query).await?;
     let fetch = async |client: Client| client.staleness(&query).await;
-    let mut survey = query_all(&client, fetch, |report| (&report.id, &report.node)).await?;
+    let mut survey = query_members(&client, fetch, |report| (&report.id, &report.node)).await?;
     let estimates = EstimateDocument::together(survey.responses());
     if connection.json {
         output::json(&to_json(&survey, &estimates))?;

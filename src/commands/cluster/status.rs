@@ -10,13 +10,16 @@ use stator_client::human::{counted, name_list, natural_order};
 use stator_client::zones::is_large;
 use stator_client::{
     Client, ClusterDocument, Detail, EnduresDocument, Health, HintsDocument, LossesDocument,
-    MemberDocument, NodeDocument, PlanChange, RegionDocument, UnderReplicatedDocument,
+    MemberDocument, NodeDocument, PlanChange, UnderReplicatedDocument,
 };
-use stator_tool::survey::{Survey, SurveyEntry, query_reports};
+use stator_remote::remote;
+use stator_status::survey::{Survey, SurveyEntry};
+use stator_tool::survey::query_reports;
 
 use super::inventory::Inventory;
 use super::legacy::{self, LegacyBucket};
 use super::machines::{self, MachineFault};
+use super::regions::Region;
 use super::wait::{CANCELLED_ADVICE, cancelled};
 use super::zones;
 use crate::cli::StatusArgs;
@@ -40,8 +43,9 @@ pub(super) async fn run(StatusArgs { watch, all, connection }: StatusArgs) -> Co
     let endpoints = connection.endpoints().await?;
     loop {
         let client = choose(&endpoints).await?;
+        let cluster = remote(&client);
         let (survey, availability, legacy) = tokio::join!(
-            query_reports(&client, Detail::Sums),
+            query_reports(&cluster, Detail::Sums),
             client.availability(),
             legacy::find(&client)
         );
@@ -55,27 +59,19 @@ pub(super) async fn run(StatusArgs { watch, all, connection }: StatusArgs) -> Co
             });
             status.find_broken_links(&silent_peers.collect::<Vec<_>>());
         }
-        let regions = client.regions().await.unwrap_or_default();
         let cancelled_version = client.cancelled_version().await.unwrap_or_default();
         let is_cancelling = availability.as_ref().is_some_and(|status| status.is_cancelling);
         let faults = machines::faults(&survey, is_cancelling || cancelled_version.is_some());
         let inventory = Inventory::new(&survey);
-        let statuses: Vec<_> = survey.responses().cloned().collect();
-        let survey: Survey = survey.into();
+        let regions: Vec<Region> =
+            survey.regions.iter().map(|region| Region::new(region, &survey)).collect();
         let departing = if connection.json {
             None
         } else {
             Some(departing_members(&client, &survey.cluster).await)
         };
-        let health = Health::with_availability(
-            &survey.cluster,
-            reports(&survey),
-            availability.as_ref(),
-            departing.as_deref(),
-        )
-        .with_clock_refusals(&statuses)
-        .with_lost_choices(&statuses)
-        .with_losses(&statuses);
+        let health = survey.health(availability.as_ref(), departing.as_deref());
+        let survey: Survey = survey.into();
         if watch && !connection.json && std::io::stdout().is_terminal() {
             output::bytes(b"\x1b[2J\x1b[H")?;
         }
@@ -108,7 +104,7 @@ pub(super) async fn run(StatusArgs { watch, all, connection }: StatusArgs) -> Co
 /// The JSON output: the cluster document, with each member's report or query error under `node`.
 fn to_json(
     survey: &Survey,
-    regions: &[RegionDocument],
+    regions: &[Region],
     health: &Health,
     faults: &[MachineFault],
     legacy: &[LegacyBucket],
@@ -117,8 +113,9 @@ fn to_json(
     let mut members = Vec::new();
     for SurveyEntry { member, response } in &survey.nodes {
         let mut entry = json!(member);
-        entry["region"] =
-            json!(regions.iter().find(|region| region.contains(member)).map(|region| &region.name));
+        entry["region"] = json!(
+            survey.regions.iter().find(|region| region.contains(member)).map(|region| &region.name)
+        );
         match response {
             Ok(node) => {
                 entry["hints"] = hint_count(node).into();
@@ -136,10 +133,6 @@ fn to_json(
     document["machine_faults"] = json!(faults);
     document["legacy_buckets"] = json!(legacy);
     document
-}
-
-fn reports(survey: &Survey) -> impl Iterator<Item = Result<&NodeDocument, &str>> {
-    survey.nodes.iter().map(|node| node.response.as_ref().map_err(String::as_str))
 }
 
 /// Fetches the ids of members that are staged for replacement or removal. Returns an empty list if no member
@@ -209,7 +202,7 @@ fn print_nodes(nodes: &[SurveyEntry]) -> Result<(), Failure> {
 
 fn print_members(
     mut survey: Survey,
-    regions: &[RegionDocument],
+    regions: &[Region],
     layout: Layout,
     inventory: &Inventory,
     legacy: &[LegacyBucket],

@@ -3,7 +3,7 @@
 
 use stator_client::zones::by_zone;
 use stator_client::{MemberDocument, NodeDocument, needing_attention};
-use stator_tool::survey::SurveyEntry;
+use stator_status::survey::SurveyEntry;
 
 use crate::output;
 

@@ -5,12 +5,11 @@ use std::path::Path;
 use std::time::Instant;
 
 use bytes::Bytes;
-use serde_json::Value;
 use stator_backup::export::lines::{Export, Target, Totals};
-use stator_backup::properties;
-use stator_client::BucketDocument;
 use stator_client::human::counted;
 use stator_core::quote::shell_word;
+use stator_remote::remote;
+use stator_tool::bucket::Bucket;
 
 use crate::cli::{ExportArgs, Format};
 use crate::commands::bucket::{incomplete_error, note_empty};
@@ -34,15 +33,15 @@ pub(super) fn is_selected(args: &ExportArgs) -> bool {
 pub(super) async fn run(args: ExportArgs) -> CommandResult {
     let started = Instant::now();
     let client = args.connection.client().await?;
-    let defaults = properties::defaults(&client).await?;
+    let defaults = Bucket::defaults(&remote(&client)).await?;
     let list = if args.all { Some(client.buckets().await?) } else { None };
     let mut buckets = Vec::new();
     if let Some(bucket) = &args.bucket {
         let bucket = KeyFormat::Raw.decode(bucket)?;
-        buckets.push((bucket.clone(), client.bucket(&bucket).await?));
+        buckets.push((bucket.clone(), Bucket::from(client.bucket(&bucket).await?)));
     }
-    for properties in list.iter().flat_map(|list| &list.buckets) {
-        let Some(name) = properties.get("bucket").and_then(Value::as_str) else { continue };
+    for properties in list.iter().flat_map(|list| &list.buckets).cloned().map(Bucket::from) {
+        let name = properties.name();
         buckets.push((KeyFormat::Percent.decode(OsStr::new(name))?, properties.clone()));
     }
     let mut export = Export {
@@ -61,9 +60,7 @@ pub(super) async fn run(args: ExportArgs) -> CommandResult {
     drop(progress);
     if let Some(bucket) = args.bucket.filter(|_| totals.objects + totals.gone + totals.failed == 0)
     {
-        let is_unknown = buckets
-            .iter()
-            .all(|(_, properties)| properties.get("made") == Some(&Value::Bool(false)));
+        let is_unknown = buckets.iter().all(|(_, properties)| !properties.exists());
         let has_lines = args.target.metadata().is_ok_and(|file| file.is_file() && file.len() > 0);
         if is_unknown && has_lines && !is_stdout {
             let (bucket, file) = (bucket.display(), args.target.display());
@@ -87,11 +84,11 @@ pub(super) async fn run(args: ExportArgs) -> CommandResult {
 }
 
 /// Prints the bucket's non-default properties, which JSON Lines can't carry.
-fn note_properties(bucket: &Bytes, properties: &BucketDocument, defaults: &BucketDocument) {
-    let overrides = properties::settings(properties, defaults);
+fn note_properties(bucket: &Bytes, properties: &Bucket, defaults: &Bucket) {
+    let overrides = properties.arguments(defaults);
     // `defaults` is empty if the user lacks permission to read it, in which case the overrides can't be
     // determined.
-    if !overrides.is_empty() && !defaults.is_empty() {
+    if !overrides.is_empty() && defaults.is_known() {
         let (bucket, argument) = (format_key(bucket), shell_word(bucket));
         anstream::eprintln!(
             "note: JSON Lines don't have the properties of the bucket {bucket}; before an import \

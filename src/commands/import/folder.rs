@@ -4,8 +4,10 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use stator_backup::import::dir::{ImportResult, SourceDir, Totals};
-use stator_backup::{DropWatch, properties};
+use stator_backup::properties;
 use stator_client::human::counted;
+use stator_remote::remote;
+use stator_tool::drops::DropWatch;
 
 use super::totals::PERMISSION_ADVICE;
 use crate::cli::ImportArgs;
@@ -30,14 +32,14 @@ pub(super) async fn run(args: ImportArgs, bucket: Bytes) -> CommandResult {
     .await?;
     let client = connection.with_failover(client).await?;
     let drops = DropWatch::default();
-    drops.watch(&client, &bucket).await?;
+    drops.watch(&remote(&client), &bucket).await?;
     let bar = Bar::new(Some(folder.file_count()));
     let ImportResult { mut totals, failures, stopped_by } =
         folder.store(client.clone(), bucket, args.jobs.get(), bar).await;
     totals.seconds = started.elapsed().as_secs_f64();
     report(&totals, &failures, connection.json)?;
     let exit = stopped_by.map_or_else(|| exit_status(&totals), Err)?;
-    drops.check(&client).await.map(|()| exit)
+    drops.check(&remote(&client)).await.map(|()| exit)
 }
 
 fn report(totals: &Totals, failures: &[(String, String)], json: bool) -> Result<(), Failure> {

@@ -1,7 +1,7 @@
 //! Reports the results of an import.
 
-use stator_backup::import::Totals;
 use stator_client::human::counted;
+use stator_tool::import::Totals;
 
 use crate::commands::files;
 use crate::failure::{CommandResult, Exit, Failure};

@@ -5,12 +5,13 @@
 
 use std::time::Duration;
 
-use stator_backup::{Backup, decode_users};
 use stator_client::human::name_list;
 use stator_client::{
     BackupSettings, Client, ClientError, Credentials, MemberDocument, UserChanges,
 };
 use stator_core::access::{Access, UserName};
+use stator_tool::backup::decode_users;
+use stator_tool::backup::format::Backup;
 use tokio::time::{Instant, sleep};
 
 use crate::failure::Failure;
@@ -52,7 +53,7 @@ impl Users {
         let token = client.add_user(TEMPORARY_USER, &user).await?.token.unwrap_or_default();
         let credentials = Credentials::Token(token);
         let client = Client::new(client.endpoint().clone().signed_in(credentials.clone()));
-        let result = stator_backup::retry(|| client.set_backup_settings(&self.settings)).await;
+        let result = stator_remote::retry(|| client.set_backup_settings(&self.settings)).await;
         result.map_err(|error| Failure::from(error).with_advice("the cluster requires a sign-in now: repeat the restore with --user operator, after starting the nodes with a cluster secret if they have none"))?;
         anstream::eprintln!(
             "note: the cluster requires a sign-in from now on; to repeat this restore, use --user operator, or an administrator from the backup"

@@ -8,16 +8,16 @@ use std::path::Path;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use serde::Serialize;
-use serde_json::Value;
-use stator_client::{BucketDocument, Client, KeysQuery, ObjectName};
+use stator_client::{Client, ObjectName};
+use stator_tool::bucket::Bucket;
 use stator_tool::failure::Failure;
 use stator_tool::keys::format_key;
+use stator_tool::progress::Progress;
 use tempfile::NamedTempFile;
 use tokio::sync::oneshot;
 
 use super::{check_not_dropped, interrupted, key_stream};
-use crate::progress::Progress;
-use crate::{files, line};
+use crate::line;
 
 /// Counts of the listed keys, by outcome.
 #[derive(Default, Serialize)]
@@ -54,18 +54,18 @@ impl Export {
     pub async fn export_bucket(
         &mut self,
         bucket: &Bytes,
-        properties: &BucketDocument,
+        properties: &Bucket,
     ) -> Result<(), Failure> {
-        let has_ttl = properties.get("ttl").is_some_and(|ttl| *ttl != Value::Null);
+        let has_ttl = properties.has_ttl();
         let Self { client, jobs, target, stop, progress, totals } = self;
-        let keys = key_stream(client.keys(bucket, KeysQuery::default()));
+        let keys = key_stream(client, bucket);
         let reads = keys.map(|key| {
             let (client, bucket) = (client.clone(), bucket.clone());
             async move {
                 let key = key?;
                 let task = tokio::spawn(async move {
                     let name = ObjectName { bucket: &bucket, key: &key };
-                    let result = files::retry(|| client.get_stored(name)).await;
+                    let result = stator_remote::retry(|| client.get_stored(name)).await;
                     let line = result.map(|object| {
                         (!object.values.is_empty()).then(|| line::write(name, &object, has_ttl))
                     });

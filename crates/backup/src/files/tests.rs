@@ -1,47 +1,4 @@
-use std::cell::Cell;
-
-use stator_client::Outcome;
-
 use super::*;
-
-fn unreachable() -> ClientError {
-    ClientError::Unreachable { endpoint: "e".into(), cause: "c".into() }
-}
-
-fn indeterminate() -> ClientError {
-    ClientError::Broken { endpoint: "e".into(), cause: "c".into(), outcome: Outcome::Indeterminate }
-}
-
-#[tokio::test(start_paused = true)]
-async fn refusal_is_retried_up_to_limit() {
-    let attempts = Cell::new(0);
-    let result = retry(|| async {
-        attempts.set(attempts.get() + 1);
-        if attempts.get() < 3 { Err(unreachable()) } else { Ok(()) }
-    });
-    assert!(result.await.is_ok());
-    assert_eq!(attempts.get(), 3);
-
-    attempts.set(0);
-    let result = retry::<(), _>(|| async {
-        attempts.set(attempts.get() + 1);
-        Err(unreachable())
-    });
-    assert!(result.await.is_err());
-    assert_eq!(attempts.get(), MAX_ATTEMPTS);
-}
-
-#[tokio::test(start_paused = true)]
-async fn indeterminate_write_is_not_retried() {
-    let attempts = Cell::new(0);
-    let result = retry::<(), _>(|| async {
-        attempts.set(attempts.get() + 1);
-        Err(indeterminate())
-    });
-    let error = result.await.expect_err("in doubt");
-    assert_eq!(error.outcome(), Outcome::Indeterminate);
-    assert_eq!(attempts.get(), 1);
-}
 
 #[test]
 fn unsafe_keys_have_no_path() {

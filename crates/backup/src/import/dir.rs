@@ -23,15 +23,15 @@ use stator_client::{
 };
 use stator_core::quote::shell_path;
 use stator_tool::failure::Failure;
+use stator_tool::import::{fatal_import_error, is_denied};
 use stator_tool::keys::format_key;
+use stator_tool::progress::Progress;
 use stator_tool::text;
 use tokio::sync::Semaphore;
 use walkdir::{DirEntry, WalkDir};
 
-use super::store::{fatal_import_error, is_denied};
 use crate::files;
 use crate::manifest::{self, Entry, Manifest};
-use crate::progress::Progress;
 
 /// The limit on the total size of files in memory. A single larger file may exceed it.
 const MAX_BUFFERED_KIB: u32 = 256 << 10;
@@ -310,7 +310,7 @@ impl Import {
         let context = context_if_changed(&self.client, name, &object).await.map_err(to_error)?;
         let Some(context) = context else { return Ok(FileOutcome::Skipped) };
         let options = RequestOptions::default();
-        files::retry(|| self.client.put(name, object.clone(), context.as_ref(), &options))
+        stator_remote::retry(|| self.client.put(name, object.clone(), context.as_ref(), &options))
             .await
             .map_err(to_error)?;
         Ok(FileOutcome::Put(bytes))
@@ -324,7 +324,7 @@ async fn context_if_changed(
     new: &NewObject,
 ) -> Result<Option<Option<Context>>, ClientError> {
     let options = RequestOptions::default();
-    match files::retry(|| client.get(name, &options)).await? {
+    match stator_remote::retry(|| client.get(name, &options)).await? {
         Fetched::Object(object) => {
             // Keep an explicitly set content type, but add a missing one.
             let is_untyped = object

@@ -17,14 +17,14 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use stator_client::StoredValue;
 use stator_tool::failure::Failure;
+use stator_tool::import::Totals;
+use stator_tool::import::{StoreError, StoreOutcome};
+use stator_tool::progress::Progress;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 
-use super::store::{StoreError, StoreOutcome};
-use super::totals::Totals;
 use crate::line::Warning;
-use crate::progress::Progress;
 
 /// The limit on the total size of objects in memory. A single larger object may exceed it.
 const MAX_BUFFERED_KIB: usize = 256 << 10;

@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use stator_tool::backup::format::Time;
 use stator_tool::failure::Failure;
 
 use super::Target;
-use crate::format::Time;
 use crate::seal::random;
 
 /// Holds the intents of backups that are about to be published.

@@ -8,7 +8,7 @@ use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use stator_client::{Context, Endpoint, object_path};
-use stator_tool::wire;
+use stator_remote::wire;
 
 use super::{CausalProtocol, Keyspace, NOT_FOUND, RECONNECT_DELAY, TIMEOUT};
 use crate::keys;

@@ -12,7 +12,7 @@ use bytes::{Buf, BytesMut};
 use redis_protocol::resp2::decode::decode_range;
 use redis_protocol::resp2::types::RangeFrame;
 use stator_client::{Credentials, Tls};
-use stator_tool::wire::{self, BoxedStream};
+use stator_remote::wire::{self, BoxedStream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{Keyspace, NOT_FOUND, NOT_RESP, Operation, Protocol, RECONNECT_DELAY, TIMEOUT, Task};

@@ -10,7 +10,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
 use stator_client::Endpoint;
-use stator_tool::wire;
+use stator_remote::wire;
 
 /// How long a node may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);

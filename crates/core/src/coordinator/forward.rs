@@ -9,23 +9,22 @@
 //! an owner in the other ring of a moving partition. If no node accepts the put, any other error is reported
 //! in preference to "not enough replicas", which reflects only one node's view of the network.
 
-use crate::identity::NodeId;
-use crate::object::ObjectKey;
-use crate::protocol::effect::Timer;
-use crate::protocol::message::ShardMessage;
-use crate::protocol::request::{NewValue, PutRequest, PutResponse, RequestError};
-use crate::quorum::QuorumMode;
-use crate::ring::{Ring, RingVersion};
-
 use super::Progress;
 use super::PutOrigin;
 use super::RequestInfo;
 use super::postponed::PostponedRequest;
 use super::put::regions::region_confirms;
 use super::put::{PendingCommand, Put};
+use crate::identity::NodeId;
+use crate::object::ObjectKey;
 use crate::peers::budget::Foreground;
 use crate::peers::{RequestKind, TieBreak};
+use crate::protocol::effect::Timer;
+use crate::protocol::message::ShardMessage;
+use crate::protocol::request::{NewValue, PutRequest, PutResponse, RequestError};
+use crate::quorum::QuorumMode;
 use crate::quorum::Thresholds;
+use crate::ring::{Ring, RingVersion};
 use crate::step::{Event, StepContext};
 
 #[derive(Clone, Debug)]

@@ -7,9 +7,12 @@ mod merge;
 pub use self::merge::{MergedEntry, PageMerge};
 pub use crate::routes::ReadPlan;
 
+use super::RequestInfo;
+use super::tally::{Role, Tally, Verdict};
 use crate::collections::Nodes;
 use crate::identity::NodeId;
 use crate::object::Generation;
+use crate::peers::{RequestKind, TieBreak};
 use crate::protocol::effect::Timer;
 use crate::protocol::members::IndexResponse;
 use crate::protocol::message::ShardMessage;
@@ -17,14 +20,10 @@ use crate::protocol::request::{ListPage, ListRequest, RequestError};
 use crate::replica::duty::Duty;
 use crate::ring::Ring;
 use crate::ring::transfer::Epoch;
-use crate::time::Instant;
-use crate::token::{Partition, PartitionCount};
-
-use super::RequestInfo;
-use super::tally::{Role, Tally, Verdict};
-use crate::peers::{RequestKind, TieBreak};
 use crate::routes::ReadTargets;
 use crate::step::{Event, StepContext};
+use crate::time::Instant;
+use crate::token::{Partition, PartitionCount};
 
 #[derive(Clone, Debug)]
 pub struct List {

@@ -227,10 +227,10 @@ impl Membership {
                 self.shared.peers.suspect(node);
             }
             MembershipInput::NewerRing { peer, version } => {
-                exchange::request_ring(peer, version, &mut self.shared)
+                exchange::request_ring(peer, version, &mut self.shared);
             }
             MembershipInput::BucketsCreated(buckets) => {
-                admin::add_buckets(buckets, &mut self.shared)
+                admin::add_buckets(buckets, &mut self.shared);
             }
             MembershipInput::ShardInspected { shard, conversion, is_empty } => {
                 self.on_shard_inspected(shard, conversion, is_empty);
@@ -277,13 +277,13 @@ impl Membership {
                 peers::on_heartbeat(from, sequence, echo, wants_response, &mut self.shared);
             }
             MembershipMessage::Probe { fingerprint } => {
-                exchange::on_probe(from, fingerprint, &mut self.shared)
+                exchange::on_probe(from, fingerprint, &mut self.shared);
             }
             MembershipMessage::Digest(digest) => {
-                exchange::on_digest(from, &digest, &mut self.shared)
+                exchange::on_digest(from, &digest, &mut self.shared);
             }
             MembershipMessage::Delta { facts, wants } => {
-                exchange::on_delta(from, &facts, wants, &mut self.pushes, &mut self.shared)
+                exchange::on_delta(from, &facts, wants, &mut self.pushes, &mut self.shared);
             }
             MembershipMessage::Push { number, facts } => {
                 exchange::on_push(from, number, &facts, &mut self.shared);

@@ -32,10 +32,8 @@ pub(crate) use states::MAX_UNDECIDED_KEYS;
 
 use std::collections::VecDeque;
 
-pub use responder::{completeness, respond, warm_response};
-pub use schedule::{
-    EXCHANGE_INTERVAL, MAX_EXCHANGES, Pair, RETRY_INTERVAL, Schedule, is_initiator, pairs,
-};
+use states::StateTransfer;
+use streams::Streams;
 
 use crate::encoded::EncodedState;
 use crate::identity::NodeId;
@@ -55,8 +53,10 @@ use crate::step::{Event, StepContext, TaskStep};
 use crate::time::Instant;
 use crate::token::{Partition, Token};
 
-use states::StateTransfer;
-use streams::Streams;
+pub use responder::{completeness, respond, warm_response};
+pub use schedule::{
+    EXCHANGE_INTERVAL, MAX_EXCHANGES, Pair, RETRY_INTERVAL, Schedule, is_initiator, pairs,
+};
 
 /// The size limit for the states in one response. It is low because client requests wait while a response is
 /// read or merged.

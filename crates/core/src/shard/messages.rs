@@ -12,7 +12,6 @@ use crate::protocol::collect::{CollectResponse, CollectRound};
 use crate::protocol::effect::{Effect, Effects};
 use crate::protocol::message::{AckStage, RequestId, ShardMessage};
 use crate::protocol::probe::{ProbeResponse, ProcessTime};
-
 use crate::repair::exchange::total_bytes;
 use crate::shard::serve::IncomingWrite;
 use crate::shard::strong::{IncomingPaxos, Origin, Requester};

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use super::deletes::deletes_members;
 use super::strong::{self, Origin, ParsedRequest};
 use super::{Shard, other_members};
-
 use crate::coordinator::fetch::page_result;
 use crate::coordinator::forwarded::{Admission, DEDUP_WINDOW};
 use crate::coordinator::get::GetRequest;

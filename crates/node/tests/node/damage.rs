@@ -57,10 +57,11 @@ fn tables_containing(dir: &Path, value: &[u8]) -> Vec<(PathBuf, usize)> {
 
 fn assert_rescue_reads_past_damage(data_dir: &Path) {
     let mut store = OfflineStore::open(data_dir).expect("a stopped node");
-    let sizes = std::iter::repeat_with(|| store.next_batch().expect("damage is skipped").len());
+    let sizes =
+        std::iter::repeat_with(|| store.rows.next_batch().expect("damage is skipped").len());
     let lost_count = OBJECTS - sizes.take_while(|size| *size > 0).sum::<usize>();
     assert!((1..OBJECTS / 4).contains(&lost_count), "{lost_count} of {OBJECTS} are lost");
-    assert!(store.damage.is_some());
+    assert!(store.rows.damage.is_some());
 }
 
 #[tokio::test]

@@ -59,16 +59,16 @@ async fn unreadable_objects_are_reported_without_hiding_others() {
     damage(&dir.path().join("store"));
 
     let mut remains = OfflineStore::open(dir.path()).expect("a stopped node");
-    let batch = remains.next_batch().expect("readable").into_iter();
+    let batch = remains.rows.next_batch().expect("readable").into_iter();
     let readable_by_key: BTreeMap<_, _> =
         batch.map(|object| (object.key, object.state.is_ok())).collect();
     assert_eq!(
         readable_by_key,
         BTreeMap::from([(key(&damaged_name), false), (key(&intact_name), true)])
     );
-    assert!(remains.next_batch().expect("readable").is_empty());
-    assert_eq!(remains.unreadable, LONG_KEY_COUNT as u64);
-    assert!(remains.has_missed_rows());
+    assert!(remains.rows.next_batch().expect("readable").is_empty());
+    assert_eq!(remains.rows.unreadable, LONG_KEY_COUNT as u64);
+    assert!(remains.rows.has_missed_rows());
 }
 
 /// The head may have held an expiry or a delete.
@@ -92,7 +92,7 @@ async fn member_of_damaged_head_is_not_restored() {
     damage(&dir.path().join("store"));
 
     let mut store = OfflineStore::open(dir.path()).expect("a stopped node");
-    let [_heads, members] = [(); 2].map(|()| store.next_batch().expect("readable"));
+    let [_heads, members] = [(); 2].map(|()| store.rows.next_batch().expect("readable"));
     assert_eq!(members[0].key, member);
     assert!(members[0].state.as_ref().is_err_and(|reason| reason.contains("its set or map")));
 }

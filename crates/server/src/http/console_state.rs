@@ -10,9 +10,9 @@ use stator_client::{
 use stator_core::membership::admin::MemberStatus;
 use stator_status::survey::ClusterReport;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::tls::Tls;
-use tokio::time::Instant;
 
 /// The maximum number of live update streams per [`Audience`].
 const MAX_STREAMS: usize = 64;

@@ -20,6 +20,7 @@ use stator_core::protocol::query::Query;
 use stator_core::protocol::status::{NodeStatus, ScrubStats};
 use stator_core::time::WallTime;
 use stator_core::token::Partition;
+use stator_status::node::Machine;
 
 use crate::access::PeerScope;
 use crate::http::api_state::{ApiState, SharedApi};
@@ -27,7 +28,6 @@ use crate::http::path::Target;
 use crate::http::problem::{HandlerResult, Problem, kind};
 use crate::http::query::QueryParams;
 use crate::http::{json, peer};
-use stator_status::node::Machine;
 
 /// Short, so that a node with a hung disk still reports that in time.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_millis(250);

@@ -14,6 +14,7 @@ use stator_core::random::Random;
 use stator_core::staleness::{
     DelayHistogram, Estimate, QuorumSetting, StalenessModel, WriteDelays,
 };
+use stator_status::node::name_of;
 use tokio::time::Instant;
 
 use crate::http::api_state::{ApiState, SharedApi};
@@ -21,7 +22,6 @@ use crate::http::json;
 use crate::http::path::Target;
 use crate::http::problem::{HandlerResult, Problem, kind};
 use crate::http::query::QueryParams;
-use stator_status::node::name_of;
 
 /// Query parameters of an estimate.
 pub(super) const PARAMS: &[&str] = &["n", "r", "w", "dw", "after_ms"];

@@ -8,10 +8,10 @@ use stator_core::membership::admin::{
 };
 use stator_core::protocol::request::RequestError;
 use stator_core::ring::view::View;
+use stator_status::regions::local_members;
 use stator_wire::client::{CallError, CallResponse, NodeAddresses, RingSnapshot};
 
 use super::call::CallContext;
-use stator_status::regions::local_members;
 
 /// The maximum number of buckets whose custom replica count is sent to clients. For other buckets, a client
 /// assumes the ring's default. At worst it contacts a non-replica, which forwards the request.

@@ -1,25 +1,19 @@
 //! Checks whether a node can be stopped without clients noticing: the other nodes must have complete
 //! copies of its data, and enough of them for default quorums in its region and for strong keys.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
 use serde::Serialize;
 use stator_client::human::counted;
-use stator_client::{
-    Client, ClientError, Detail, MemberDocument, NodeReport, PartitionDocument, RegionDocument,
-};
-use tokio::time::{Instant, sleep};
+use stator_client::{ClientError, MemberDocument, NodeReport, PartitionDocument, RegionDocument};
+use stator_status::survey::{ClusterReport, Survey};
 
-use super::{POLL_INTERVAL, PartitionReports, node_reports, partition_reports};
-use crate::survey::{Survey, query_reports};
+use super::{POLL_INTERVAL, node_reports, partition_reports};
+use crate::cluster::Remote;
+use crate::survey::query_reports_through;
 use crate::text;
-
-/// The minimum timeout if the cluster has old nodes (built from `55b3ce5`) that don't report which copies are
-/// in sync. The check then relies on matching Merkle roots, which can take several polls to observe under
-/// write load.
-const MIN_TIMEOUT_WITH_OLD_NODES: Duration = Duration::from_secs(10);
 
 /// The result of checking whether a node can be stopped.
 #[derive(Clone, Debug)]
@@ -101,121 +95,62 @@ impl fmt::Display for Obstacle {
 
 /// Polls until the node can be stopped or `timeout` expires. Returns `None` if there is no such member.
 pub async fn until_safe_to_stop(
-    client: &Client,
+    client: &Remote,
     node: &str,
     timeout: Duration,
 ) -> Result<Option<StopCheck>, ClientError> {
-    let start = Instant::now();
-    let mut copies = CopyTracker::default();
+    let started_at = client.instant();
     loop {
-        let survey = match query_reports(client, Detail::Partitions).await {
-            Ok(reports) => {
-                copies.broken_links = reports.responses().flat_map(broken_links).collect();
-                Survey::from(reports)
-            }
-            // The contacted node may itself be restarting.
-            Err(_) if start.elapsed() < timeout => {
-                sleep(POLL_INTERVAL).await;
-                continue;
-            }
-            Err(error) => return Err(error),
-        };
-        let is_target = |member: &&MemberDocument| member.name == node || member.id == node;
-        let Some(member) = survey.cluster.members.iter().find(is_target) else { return Ok(None) };
-        copies.observe(&survey);
-        let regions = client.regions().await?;
-        let region = regions
-            .iter()
-            .find(|region| regions.len() > 1 && region.in_service && region.contains(member));
-        let obstacles = obstacles(&survey, member, region, &copies);
-        let max_wait =
-            if copies.all_reported { timeout } else { timeout.max(MIN_TIMEOUT_WITH_OLD_NODES) };
-        if obstacles.is_empty() || start.elapsed() >= max_wait {
-            return Ok(Some(StopCheck { node: member.name.clone(), obstacles }));
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
-fn broken_links(report: &NodeReport) -> impl Iterator<Item = [String; 2]> {
-    report.silent_peers.iter().map(|peer| [report.node.id.clone(), peer.clone()])
-}
-
-/// The nodes that have complete copies of each partition.
-#[derive(Default)]
-struct CopyTracker {
-    /// The copies of each partition that are in sync.
-    in_sync: BTreeMap<u32, BTreeSet<String>>,
-    /// The replicas seen with equal roots. A fallback for partitions whose owners don't report `in_sync`.
-    matching_roots: BTreeMap<u32, BTreeSet<String>>,
-    /// Whether every partition has at least one owner that reports `in_sync`.
-    all_reported: bool,
-    /// The ids of nodes that have lost contact with each other.
-    broken_links: Vec<[String; 2]>,
-}
-
-impl CopyTracker {
-    fn observe(&mut self, survey: &Survey) {
-        let reports: PartitionReports<'_> = partition_reports(survey);
-        let responsive: BTreeSet<&str> =
-            node_reports(&survey.nodes).map(|(name, _)| name).collect();
-        let is_down = |name: &str| {
-            survey.cluster.members.iter().any(|member| member.name == name && member.is_down())
-        };
-        self.all_reported = true;
-        self.in_sync.clear();
-        for (&partition, replicas) in &reports {
-            // A node that has just come back lists only itself, so use the longest list.
-            // In a split, take it from the side of the queried node.
-            let lists = replicas
-                .iter()
-                .filter_map(|(node, replica)| Some((!is_down(node), replica.in_sync.as_ref()?)));
-            let in_sync = if let Some((_, longest)) =
-                lists.max_by_key(|(is_up, nodes)| (*is_up, nodes.len()))
-            {
-                longest.iter().cloned().collect()
-            } else {
-                self.all_reported = false;
-                let best = self.matching_roots.entry(partition).or_default();
-                best.retain(|node| responsive.contains(&**node));
-                let group = largest_matching_group(replicas);
-                if group.len() > best.len() {
-                    *best = group;
+        let report = query_reports_through(client).await;
+        let is_last = client.elapsed(started_at) >= timeout;
+        match report {
+            Ok(report) => {
+                let is_target = |member: &&MemberDocument| member.name == node || member.id == node;
+                let Some(member) = report.cluster.members.iter().find(is_target) else {
+                    return Ok(None);
+                };
+                let obstacles = obstacles(&report, member);
+                if obstacles.is_empty() || is_last {
+                    return Ok(Some(StopCheck { node: member.name.clone(), obstacles }));
                 }
-                best.clone()
-            };
-            // A refilled replica is complete a few seconds before it becomes readable, and doesn't count
-            // until then. Nor does a replica with quarantined objects.
-            let mut in_sync: BTreeSet<String> = in_sync;
-            // Peers still list a node for some 20 s after it has lost power.
-            in_sync.retain(|node| responsive.contains(&**node));
-            for (node, _) in
-                replicas.iter().filter(|(_, replica)| !replica.counts || replica.set_aside > 0)
-            {
-                in_sync.remove(*node);
             }
-            self.in_sync.insert(partition, in_sync);
+            Err(error) if is_last => return Err(error),
+            // The contacted node may itself be restarting.
+            Err(_) => {}
         }
+        client.sleep(POLL_INTERVAL).await;
     }
 }
 
-/// The largest group of readable replicas with the same root.
-fn largest_matching_group(replicas: &[(&str, &PartitionDocument)]) -> BTreeSet<String> {
-    let mut groups: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
-    for (node, replica) in replicas.iter().filter(|(_, replica)| replica.counts) {
-        if let Some(root) = &replica.root {
-            groups.entry(root).or_default().insert((*node).to_owned());
-        }
-    }
-    groups.into_values().max_by_key(BTreeSet::len).unwrap_or_default()
-}
-
-fn obstacles(
+/// The nodes that have a complete copy of a partition, given its owners' reports.
+fn complete_copies<'a>(
     survey: &Survey,
-    target: &MemberDocument,
-    region: Option<&RegionDocument>,
-    copies: &CopyTracker,
-) -> Vec<Obstacle> {
+    replicas: &[(&str, &'a PartitionDocument)],
+) -> BTreeSet<&'a str> {
+    let is_down = |name: &str| {
+        survey.cluster.members.iter().any(|member| member.name == name && member.is_down())
+    };
+    // A node that has just come back lists only itself, so use the longest list.
+    // In a split, take it from the side of the queried node.
+    let lists = replicas
+        .iter()
+        .filter_map(|(node, replica)| Some((!is_down(node), replica.in_sync.as_ref()?)));
+    let Some((_, longest)) = lists.max_by_key(|(is_up, nodes)| (*is_up, nodes.len())) else {
+        return BTreeSet::new();
+    };
+    // Peers still list a node for some 20 s after it has lost power, so its own report decides. A refilled replica is
+    // complete a few seconds before it becomes readable.
+    let is_confirmed = |name: &&str| {
+        replicas
+            .iter()
+            .any(|(node, replica)| node == name && replica.counts && replica.set_aside == 0)
+    };
+    longest.iter().map(String::as_str).filter(is_confirmed).collect()
+}
+
+/// The reasons not to stop a member now.
+pub fn obstacles(report: &ClusterReport, target: &MemberDocument) -> Vec<Obstacle> {
+    let survey = &Survey::from(report.clone());
     let mut obstacles = Vec::new();
     if let Some(change) =
         survey.cluster.transition.as_ref().filter(|transition| transition.partitions_left > 0)
@@ -225,8 +160,10 @@ fn obstacles(
     let newer = node_reports(&survey.nodes)
         .find(|(_, report)| report.ring_version > survey.cluster.ring_version);
     obstacles.extend(newer.map(|(name, _)| Obstacle::StaleRing { newer_at: name.to_owned() }));
-    let in_region = region.and_then(|region| too_few_copies(survey, target, Some(region), copies));
-    obstacles.extend(in_region.or_else(|| too_few_copies(survey, target, None, copies)));
+    let has_target = |region: &&RegionDocument| region.in_service && region.contains(target);
+    let region = survey.regions.iter().find(has_target).filter(|_| survey.regions.len() > 1);
+    let in_region = region.and_then(|region| too_few_copies(survey, target, Some(region)));
+    obstacles.extend(in_region.or_else(|| too_few_copies(survey, target, None)));
     let target_node = survey.nodes.iter().find(|node| node.member.id == target.id);
     let cause =
         target_node.and_then(|node| node.response.as_ref().err()).filter(|_| target.is_up());
@@ -235,11 +172,11 @@ fn obstacles(
         let member = survey.cluster.members.iter().find(|member| member.id == *id)?;
         (member.is_up() && member.id != target.id).then(|| member.name.clone())
     };
-    obstacles.extend(copies.broken_links.iter().find_map(|[first, second]| {
-        Some(Obstacle::BrokenLink {
-            nodes: [name_if_remaining(first)?, name_if_remaining(second)?],
-        })
-    }));
+    let broken_link = |report: &NodeReport| {
+        let peer = report.silent_peers.iter().find_map(name_if_remaining)?;
+        Some(Obstacle::BrokenLink { nodes: [name_if_remaining(&report.node.id)?, peer] })
+    };
+    obstacles.extend(report.responses().find_map(broken_link));
     let hints = target_node
         .and_then(|target_node| target_node.response.as_ref().ok())
         .map(|report| &report.hints);
@@ -256,8 +193,9 @@ fn too_few_copies(
     survey: &Survey,
     target: &MemberDocument,
     region: Option<&RegionDocument>,
-    copies: &CopyTracker,
 ) -> Option<Obstacle> {
+    // Strong keys that have lost their majority to another region's outage can't lose it again.
+    let ignores_lost_majorities = region.is_none() && is_other_region_away(survey, target);
     let mut partitions = 0;
     let mut worst: Option<(usize, usize)> = None;
     let mut lagging: BTreeSet<&str> = BTreeSet::new();
@@ -265,9 +203,9 @@ fn too_few_copies(
     let members = members.filter(|member| region.is_none_or(|region| region.contains(member)));
     let is_counted =
         |name: &str| region.is_none() || members.clone().any(|member| member.name == name);
-    for (partition, mut replicas) in partition_reports(survey) {
+    for mut replicas in partition_reports(survey).into_values() {
+        let in_sync = complete_copies(survey, &replicas);
         replicas.retain(|(node, _)| is_counted(node));
-        let in_sync = &copies.in_sync[&partition];
         let owners = || replicas.iter().map(|(node, _)| *node);
         let mut listed = replicas.iter().flat_map(|(_, replica)| replica.in_sync.iter().flatten());
         if !owners().any(|node| node == target.name) && !listed.any(|node| *node == target.name) {
@@ -278,7 +216,8 @@ fn too_few_copies(
         let needed = wanted.max(replicas.len()) / 2 + 1;
         let remaining =
             in_sync.iter().filter(|node| **node != target.name && is_counted(node)).count();
-        if remaining < needed {
+        let has_majority_now = replicas.len() >= needed;
+        if remaining < needed && (has_majority_now || !ignores_lost_majorities) {
             partitions += 1;
             worst = Some(worst.map_or((remaining, needed), |worst| worst.min((remaining, needed))));
             lagging
@@ -299,6 +238,16 @@ fn too_few_copies(
         }
     });
     Some(Obstacle::TooFewCopies { partitions, left: remaining, needed, because: causes.collect() })
+}
+
+/// Whether the target's region serves clients, while all members of another one are down.
+fn is_other_region_away(survey: &Survey, target: &MemberDocument) -> bool {
+    let is_away = |region: &RegionDocument| {
+        let mut members = survey.cluster.members.iter().filter(|member| region.contains(member));
+        members.clone().any(MemberDocument::is_down) && !members.any(MemberDocument::is_up)
+    };
+    survey.regions.iter().any(|region| region.in_service && region.contains(target))
+        && survey.regions.iter().any(|region| !region.contains(target) && is_away(region))
 }
 
 fn describe_downtime(member: &MemberDocument) -> String {

@@ -1,7 +1,4 @@
-use serde_json::json;
 use stator_client::{ClusterDocument, HintsDocument, MemberDocument, PartitionDocument};
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use tokio::net::TcpListener;
 
 use super::*;
 
@@ -42,6 +39,7 @@ fn survey(reports: impl IntoIterator<Item = Result<NodeDocument, String>>) -> Su
             transition: None,
             endures: None,
         },
+        regions: Vec::new(),
         nodes,
     }
 }
@@ -53,7 +51,7 @@ fn member(name: &str, state: &str) -> MemberDocument {
 
 /// The problems found by a single poll.
 fn check(survey: &Survey) -> Vec<Reason> {
-    match ConvergenceTracker::default().observe(survey, Instant::now()) {
+    match ConvergenceTracker::default().observe(survey, Instant::default(), Instant::default()) {
         Convergence::Blocked(reasons) => reasons,
         Convergence::Unconfirmed => Vec::new(),
         Convergence::Converged => panic!("a single poll must not prove convergence"),
@@ -72,38 +70,6 @@ fn unsettled_ring_change_blocks_convergence() {
     let mut moving = survey([Ok(node_report(ROOTS)), Ok(node_report(ROOTS))]);
     moving.cluster.transition = serde_json::from_str(r#"{"version": 2}"#).expect("a change");
     assert_eq!(check(&moving), [Reason::Moving { version: 2 }]);
-}
-
-/// Serves one node's report and its view of the cluster.
-async fn serve(listener: TcpListener, report: NodeDocument, cluster: ClusterDocument) {
-    while let Ok((socket, _)) = listener.accept().await {
-        let mut lines = BufReader::new(socket).lines();
-        let request = lines.next_line().await.expect("read").expect("a request");
-        while lines.next_line().await.expect("read").is_some_and(|line| !line.is_empty()) {}
-        let body = if request.contains("/v1/cluster") { json!(cluster) } else { json!(report) };
-        let response = format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{body}");
-        lines.get_mut().write_all(response.as_bytes()).await.expect("written");
-    }
-}
-
-#[tokio::test]
-async fn waits_until_every_node_knows_that_the_change_has_ended() {
-    let mut cluster = survey([Ok(node_report(ROOTS)), Ok(node_report(ROOTS))]).cluster;
-    let mut listeners = Vec::new();
-    for member in &mut cluster.members {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        member.http = listener.local_addr().expect("bound").to_string();
-        listeners.push(listener);
-    }
-    let seed = Client::new(cluster.members[0].http.parse().expect("an address"));
-    for (index, listener) in listeners.into_iter().enumerate() {
-        let report = NodeDocument { id: cluster.members[index].id.clone(), ..node_report(ROOTS) };
-        let transition = serde_json::from_value(json!((index > 0).then(|| json!({"version": 2}))));
-        let view = ClusterDocument { transition: transition.expect("a change"), ..cluster.clone() };
-        tokio::spawn(serve(listener, report, view));
-    }
-    let verdict = wait_for_convergence(&seed, Duration::ZERO).await.expect("the seed responds");
-    assert_eq!(verdict.reasons, [Reason::Moving { version: 2 }]);
 }
 
 #[test]
@@ -182,13 +148,13 @@ fn missing_ring_blocks_convergence() {
 
 /// Feeds the surveys to a tracker, one second apart, and returns the status after each.
 fn observe_all(surveys: &[Survey]) -> Vec<Convergence> {
-    let start = Instant::now();
+    let start = Instant::default();
     let mut tracker = ConvergenceTracker::default();
-    let seconds = |second: usize| start + Duration::from_secs(second as u64);
+    let seconds = |second: usize| start.after(Duration::from_secs(second as u64));
     surveys
         .iter()
         .enumerate()
-        .map(|(second, survey)| tracker.observe(survey, seconds(second)))
+        .map(|(second, survey)| tracker.observe(survey, seconds(second), seconds(second)))
         .collect()
 }
 
@@ -200,7 +166,11 @@ fn convergence_requires_poll_after_hints_drain() {
         [Convergence::Unconfirmed, Convergence::Converged]
     );
     let mut with_hints = node_report(ROOTS);
-    with_hints.hints.push(HintsDocument { owner: "n2".to_owned(), ..HintsDocument::default() });
+    with_hints.hints.push(HintsDocument {
+        owner: "n2".to_owned(),
+        objects: 1,
+        ..HintsDocument::default()
+    });
     let with_hints = survey([Ok(with_hints), Ok(node_report(ROOTS))]);
     let statuses = observe_all(&[with_hints, in_sync(), in_sync()]);
     assert!(matches!(statuses[0], Convergence::Blocked(_)), "{statuses:?}");

@@ -7,10 +7,10 @@ use bytes::{Buf, BytesMut};
 use redis_protocol::resp2::decode::decode_bytes_mut;
 use redis_protocol::resp2::types::BytesFrame;
 use stator_client::Tls;
+use stator_remote::wire::rustls::{self, CertificateError};
+use stator_remote::wire::{self, BoxedStream};
 use stator_tool::failure::Failure;
 use stator_tool::text::size;
-use stator_tool::wire::rustls::{self, CertificateError};
-use stator_tool::wire::{self, BoxedStream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::Address;

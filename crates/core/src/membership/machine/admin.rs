@@ -75,7 +75,7 @@ impl Membership {
                     // The version arrives with the next heartbeat, for which a commit waits.
                     Ok(()) | Err(AdminError::VersionUnknown { .. }) => {}
                     Err(error) => {
-                        plan.warnings.insert(0, format!("this can't be committed: {error}"))
+                        plan.warnings.insert(0, format!("this can't be committed: {error}"));
                     }
                 }
                 return Ok(Some(AdminResponse::Plan(plan)));

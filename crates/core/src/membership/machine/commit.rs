@@ -308,16 +308,10 @@ impl Attempts {
         else {
             return;
         };
-        self.finish(attempt, &ring, pushes, cx);
+        Self::finish(attempt, &ring, pushes, cx);
     }
 
-    fn finish(
-        &mut self,
-        attempt: CommitAttempt,
-        ring: &Arc<Ring>,
-        pushes: &mut Pushes,
-        cx: &mut Shared,
-    ) {
+    fn finish(attempt: CommitAttempt, ring: &Arc<Ring>, pushes: &mut Pushes, cx: &mut Shared) {
         let Some(requester) = attempt.requester else { return broadcast_ring(ring, cx) };
         if *requester.proposed_ring != **ring {
             let chosen = requester.proposed_ring.version;

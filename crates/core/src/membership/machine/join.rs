@@ -144,7 +144,7 @@ impl Joiner {
     /// heard from all other members. This lets members find each other even after their addresses have
     /// changed.
     pub(super) fn poll_seeds(&mut self, cx: &mut Shared) {
-        if self.is_discovery_complete(cx) {
+        if Self::is_discovery_complete(cx) {
             self.discovery = None;
         }
         let Some(discovery) = &mut self.discovery else { return };
@@ -162,7 +162,7 @@ impl Joiner {
         }
     }
 
-    fn is_discovery_complete(&self, cx: &Shared) -> bool {
+    fn is_discovery_complete(cx: &Shared) -> bool {
         let Some(ring) = cx.facts.ring() else { return false };
         let me = cx.config.me;
         let is_seen = |node: &NodeId| {
@@ -208,7 +208,7 @@ impl Joiner {
         if ring.members.contains_key(&me) {
             if self.is_removed() {
                 // A member that missed the cancelled ring would spread this node's staged departure again.
-                self.stage_own(me, None, cx);
+                Self::stage_own(me, None, cx);
                 self.expulsion = None;
             }
             return self.report_join_state(JoinState::Member, cx);
@@ -248,15 +248,15 @@ impl Joiner {
             return;
         }
         self.requested_join = Some(join_state);
-        self.stage_own(me, Some(cx.config.join()), cx);
+        Self::stage_own(me, Some(cx.config.join()), cx);
         if let JoinState::Returning(old) = join_state {
-            self.stage_own(old, Some(StagedChange::ReplaceBy(me)), cx);
+            Self::stage_own(old, Some(StagedChange::ReplaceBy(me)), cx);
         }
         cx.out.push(MembershipEffect::Observe(MembershipObservation::JoinStaged(me)));
         self.announce(cx);
     }
 
-    fn stage_own(&mut self, node: NodeId, change: Option<StagedChange>, cx: &mut Shared) {
+    fn stage_own(node: NodeId, change: Option<StagedChange>, cx: &mut Shared) {
         let fact = StagedFact { at: cx.mint(), change };
         if cx.facts.merge_staged(node, StageSlot::Membership, &fact) {
             cx.disk.mark_facts_changed();

@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use buckets::RunningQuery;
+
 use super::shared::Shared;
 use crate::feature::DataFormat;
 use crate::identity::NodeId;
@@ -14,7 +16,7 @@ use crate::membership::admin::{AdminError, AdminId, AdminResponse};
 use crate::membership::facts::Facts;
 use crate::ring::Ring;
 use crate::time::{Deadline, Instant};
-use buckets::RunningQuery;
+
 pub(super) use buckets::{BucketQuery, NextStep};
 
 /// How long an operator waits for peers to acknowledge a change that is already in effect.
@@ -163,7 +165,7 @@ impl Pushes {
         let now = cx.now.instant;
         let has_users = cx.facts.facts().access.is_enforced();
         let is_finished = |push: &Push| {
-            self.has_push_quorum(push, cx)
+            Self::has_push_quorum(push, cx)
                 || now >= push.waiter.deadline
                 || has_users && push.waiter.quorum == PushQuorum::AnyWithoutUsers
         };
@@ -174,7 +176,7 @@ impl Pushes {
         for number in finished {
             let push = self.in_flight.remove(&number).expect("the push was just listed");
             let result = if push.waiter.quorum == PushQuorum::BestEffort
-                || self.has_push_quorum(&push, cx)
+                || Self::has_push_quorum(&push, cx)
             {
                 Ok(push.waiter.response)
             } else {
@@ -184,7 +186,7 @@ impl Pushes {
         }
     }
 
-    fn has_push_quorum(&self, push: &Push, cx: &Shared) -> bool {
+    fn has_push_quorum(push: &Push, cx: &Shared) -> bool {
         let Some(ring) = cx.facts.ring() else { return false };
         if !push.acked_by.contains(&cx.config.me) {
             return false;

@@ -5,6 +5,8 @@ use http::{Method, StatusCode};
 use serde::Serialize;
 use stator_client::{Detail, RepairsDocument};
 use stator_core::membership::admin::{AdminRequest, AdminResponse, MemberStatus};
+use stator_status::member_state::state_name;
+use stator_status::regions::local_members;
 use stator_status::repairs;
 
 use crate::http::api_state::SharedApi;
@@ -12,8 +14,6 @@ use crate::http::path::Target;
 use crate::http::problem::{HandlerResult, Intent, Problem};
 use crate::http::query::{ADMIN_TIMEOUT, QueryParams};
 use crate::http::{deadline, json, node};
-use stator_status::member_state::state_name;
-use stator_status::regions::local_members;
 
 /// The members of the cluster.
 #[derive(Clone, Debug, Serialize)]

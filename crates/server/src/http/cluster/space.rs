@@ -1,15 +1,15 @@
 //! Compares the data that each node gains in a plan with its free disk space.
 
+use stator_client::Detail;
 use stator_client::DiskDocument;
 use stator_core::membership::admin::{AdminRequest, AdminResponse, MemberStatus};
 use stator_core::ring::Plan;
+use stator_status::cluster::LocalStatus;
 
 use crate::http::api_state::ApiState;
 use crate::http::problem::{Problem, kind};
 use crate::http::query::ADMIN_TIMEOUT;
 use crate::http::{node, peer};
-use stator_client::Detail;
-use stator_status::cluster::LocalStatus;
 
 /// Describes each node that has too little space for the plan, or that may hold it up.
 pub(in crate::http) async fn warnings(api: &ApiState, plan: &Plan) -> Result<Vec<String>, Problem> {

@@ -4,11 +4,11 @@ use maud::{Markup, html};
 use stator_client::DiskDocument;
 use stator_client::zones::{by_zone, is_large};
 use stator_core::membership::admin::{MemberState, MemberStatus};
+use stator_status::member_state::state_name;
 
 use super::steps::{self, LastMinute};
 use super::{form, format, plot};
 use crate::http::console_state::{Survey, SurveyEntry};
-use stator_status::member_state::state_name;
 
 /// Disk usage of the nodes that responded.
 pub(super) struct Disks<'a> {

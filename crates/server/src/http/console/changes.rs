@@ -13,6 +13,7 @@ use stator_core::membership::admin::{
     MemberStatus, PlanDigest,
 };
 use stator_core::ring::{Change, MAX_REPLICAS, Plan, StagedChange};
+use stator_status::member_state::state_name;
 
 use super::content::Content;
 use super::form::Form;
@@ -21,7 +22,6 @@ use crate::http::api_state::ApiState;
 use crate::http::cluster::{refills, space};
 use crate::http::problem::{Intent, Problem};
 use crate::http::query::ADMIN_TIMEOUT;
-use stator_status::member_state::state_name;
 
 pub(super) use submit::handle_post;
 

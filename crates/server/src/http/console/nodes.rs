@@ -7,6 +7,7 @@ use stator_client::human::natural_order;
 use stator_client::zones::is_large;
 use stator_client::{HintsDocument, NodeDocument, StepDocument};
 use stator_core::membership::admin::{MemberState, MemberStatus};
+use stator_status::member_state::state_name;
 
 use super::content::Content;
 use super::form::{self, Form};
@@ -15,7 +16,6 @@ use crate::http::api_state::ApiState;
 use crate::http::console_state::{NodeReport, Survey, SurveyEntry};
 use crate::http::history;
 use crate::http::problem::Problem;
-use stator_status::member_state::state_name;
 
 /// The phi at which a node is considered down. The chart's axis ends at twice this value.
 const PHI_DOWN: f64 = stator_core::membership::MembershipConfig::PHI_THRESHOLD;

@@ -12,6 +12,7 @@ use stator_core::ring::Ring;
 use stator_core::ring::transfer::MoveLevel;
 use stator_core::ring::view::View;
 use stator_core::token::Partition;
+use stator_status::member_state::state_name;
 
 use super::content::Content;
 use super::form::{self, Form};
@@ -19,7 +20,6 @@ use super::ring_diagram::RingDiagram;
 use super::{capacity, format, plot, survey};
 use crate::http::api_state::ApiState;
 use crate::http::problem::Problem;
-use stator_status::member_state::state_name;
 
 pub(super) struct RingParams {
     partition: Option<u32>,

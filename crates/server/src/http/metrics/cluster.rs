@@ -3,12 +3,12 @@
 use std::fmt;
 
 use stator_core::membership::admin::{ChangeStatus, ClusterStatus, MemberState};
+use stator_status::fault_tolerance::FaultTolerance;
+use stator_status::member_state::state_name;
 
 use super::page::{MetricsPage, flag, label, seconds};
 use super::replicas::name_of;
 use super::snapshot::MetricsSnapshot;
-use stator_status::fault_tolerance::FaultTolerance;
-use stator_status::member_state::state_name;
 
 pub(super) fn write(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
     members(snapshot, page)?;

@@ -7,10 +7,10 @@ use stator_core::identity::NodeId;
 use stator_core::protocol::status::{HintStats, PartitionStatus};
 use stator_core::protocol::stored::StorageUsage;
 use stator_core::time::{Instant, WallTime};
+use stator_status::ages::CheckAges;
 
 use super::page::{MetricsPage, flag, label, seconds};
 use super::snapshot::MetricsSnapshot;
-use stator_status::ages::CheckAges;
 
 pub(super) fn write(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
     hints(snapshot, page)?;

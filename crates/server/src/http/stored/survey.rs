@@ -14,6 +14,7 @@ use stator_core::identity::NodeId;
 use stator_core::membership::admin::{MemberState, MemberStatus};
 use stator_core::protocol::query::Query;
 use stator_core::protocol::stored::{BucketPart, PartialUsage, StorageUsage};
+use stator_status::regions::local_members;
 use tokio::time::Instant;
 
 use crate::access::PeerScope;
@@ -22,7 +23,6 @@ use crate::http::path;
 use crate::http::peer::{self, MAX_CONCURRENCY};
 use crate::http::problem::Problem;
 use crate::http::usage_snapshot::UsageSnapshot;
-use stator_status::regions::local_members;
 
 /// How long a result is cached, so that the number of requests doesn't grow with the number of readers.
 const CACHE_TTL: Duration = Duration::from_secs(2);

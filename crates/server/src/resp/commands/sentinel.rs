@@ -11,11 +11,11 @@ use stator_core::membership::admin::{AdminRequest, AdminResponse, MemberState, M
 use stator_core::protocol::request::RequestError;
 use stator_node::{Readiness, ServiceLevel};
 use stator_redis::{CommandResult, Failure, Reply, glob};
+use stator_status::regions::local_members;
 
 use super::info::other_subcommand;
 use crate::resp::api_state::ApiState;
 use crate::resp::channels::SubscriptionKind;
-use stator_status::regions::local_members;
 
 /// The master names listed by `SENTINEL MASTERS`. The other subcommands accept any name.
 pub(in crate::resp) const MASTER_NAMES: [&str; 2] = ["mymaster", "stator"];

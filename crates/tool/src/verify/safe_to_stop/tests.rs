@@ -1,23 +1,14 @@
-use crate::survey::SurveyEntry;
 use stator_client::{ClusterDocument, HintsDocument, NodeDocument};
+use stator_status::survey::SurveyEntry;
 
 use super::*;
 
-/// A replica report from a current node, which lists the copies in sync.
+/// A replica report that lists the copies in sync.
 fn replica(in_sync: &[&str]) -> PartitionDocument {
     PartitionDocument {
         in_sync: Some(in_sync.iter().map(|&name| name.to_owned()).collect()),
         wanted: 3,
         counts: true,
-        ..PartitionDocument::default()
-    }
-}
-
-/// A replica report from an old node, which only has the Merkle root.
-fn legacy_replica(root: &str, is_readable: bool) -> PartitionDocument {
-    PartitionDocument {
-        root: Some(root.to_owned()),
-        counts: is_readable,
         ..PartitionDocument::default()
     }
 }
@@ -47,19 +38,25 @@ fn survey(replicas: [Option<PartitionDocument>; 3]) -> Survey {
         transition: None,
         endures: None,
     };
-    Survey { cluster, nodes }
+    Survey { cluster, regions: Vec::new(), nodes }
 }
 
-/// The obstacles to stopping `target` after observing `surveys`, as text.
-fn obstacle_messages(surveys: &[Survey], target: &str) -> Vec<String> {
-    let mut copies = CopyTracker::default();
-    for survey in surveys {
-        copies.observe(survey);
-    }
-    let last = surveys.last().expect("at least one survey");
-    let member = last.cluster.members.iter().find(|member| member.name == target);
-    let result = obstacles(last, member.expect("a member"), None, &copies);
-    result.iter().map(ToString::to_string).collect()
+fn with_machines(survey: &Survey) -> ClusterReport {
+    let response = |node: &SurveyEntry| {
+        let mut report = NodeReport::default();
+        report.node = NodeDocument { id: node.member.id.clone(), ..node.response.clone()? };
+        Ok(report)
+    };
+    Survey::new(survey.cluster.clone(), survey.regions.clone(), survey.nodes.iter().map(response))
+}
+
+/// The obstacles to stopping `target`, as text.
+fn obstacle_messages(survey: &Survey, target: &str) -> Vec<String> {
+    let member = survey.cluster.members.iter().find(|member| member.name == target);
+    obstacles(&with_machines(survey), member.expect("a member"))
+        .iter()
+        .map(ToString::to_string)
+        .collect()
 }
 
 const ALL: &[&str] = &["n1", "n2", "n3"];
@@ -67,7 +64,7 @@ const ALL: &[&str] = &["n1", "n2", "n3"];
 #[test]
 fn stop_is_safe_when_all_copies_are_in_sync() {
     let healthy = survey([Some(replica(ALL)), Some(replica(ALL)), Some(replica(ALL))]);
-    assert!(obstacle_messages(&[healthy], "n2").is_empty());
+    assert!(obstacle_messages(&healthy, "n2").is_empty());
 }
 
 #[test]
@@ -75,7 +72,7 @@ fn split_is_judged_from_the_queried_side() {
     let far_side = || Some(replica(&["n2", "n3"]));
     let mut split = survey([Some(replica(&["n1"])), far_side(), far_side()]);
     split.cluster.members[1..].iter_mut().for_each(|member| member.state = "down".to_owned());
-    let messages = obstacle_messages(&[split], "n1");
+    let messages = obstacle_messages(&split, "n1");
     assert!(messages[0].contains("would have 0 copies in sync"), "{messages:?}");
 }
 
@@ -84,8 +81,8 @@ fn stop_is_unsafe_while_peer_is_down_or_lagging() {
     let down = || survey([Some(replica(&["n1", "n2"])), Some(replica(&["n1", "n2"])), None]);
     let expected =
         "1 partition would have 1 copy in sync of 2 that are needed; n3 is down for 1m 5s";
-    assert_eq!(obstacle_messages(&[down()], "n1"), [expected]);
-    assert!(obstacle_messages(&[down()], "n3").is_empty(), "n3 is already down");
+    assert_eq!(obstacle_messages(&down(), "n1"), [expected]);
+    assert!(obstacle_messages(&down(), "n3").is_empty(), "n3 is already down");
 
     // n3 has returned and knows only about itself.
     let recovering = survey([
@@ -93,7 +90,7 @@ fn stop_is_unsafe_while_peer_is_down_or_lagging() {
         Some(replica(&["n1", "n2"])),
         Some(replica(&["n3"])),
     ]);
-    let messages = obstacle_messages(&[recovering], "n2");
+    let messages = obstacle_messages(&recovering, "n2");
     assert!(messages[0].ends_with("n3 has not caught up"), "{messages:?}");
 }
 
@@ -105,7 +102,7 @@ fn stop_is_unsafe_in_two_node_cluster() {
     two_nodes.cluster.members.pop();
     let expected = "1 partition would have 1 copy in sync of 2 that are needed; add a node, so \
                     that the cluster can spare one";
-    assert_eq!(obstacle_messages(&[two_nodes], "n1"), [expected]);
+    assert_eq!(obstacle_messages(&two_nodes, "n1"), [expected]);
 }
 
 #[test]
@@ -114,55 +111,11 @@ fn hints_and_ring_changes_block_stop() {
     let mut with_hints = healthy();
     let hints = HintsDocument { owner: "n3".to_owned(), objects: 2, ..HintsDocument::default() };
     with_hints.nodes[0].response.as_mut().expect("it answers").hints.push(hints);
-    assert_eq!(obstacle_messages(&[with_hints], "n1"), ["it holds 2 hints for n3 (0 B)"]);
+    assert_eq!(obstacle_messages(&with_hints, "n1"), ["it holds 2 hints for n3 (0 B)"]);
     let mut moving = healthy();
     let change = serde_json::json!({ "version": 3, "partitions": 9, "partitions_left": 4 });
     moving.cluster.transition = serde_json::from_value(change).expect("a transition");
-    assert!(obstacle_messages(&[moving], "n1")[0].contains("4 partitions still to be moved"));
-}
-
-#[test]
-fn falls_back_to_roots_for_old_nodes() {
-    let with_roots = |first, second, third| {
-        survey([
-            Some(legacy_replica(first, true)),
-            Some(legacy_replica(second, true)),
-            Some(legacy_replica(third, true)),
-        ])
-    };
-    let first_poll = [with_roots("a", "a", "b")];
-    assert_eq!(obstacle_messages(&first_poll, "n1").len(), 1, "n3's root has not matched yet");
-    assert!(
-        obstacle_messages(
-            &[with_roots("a", "a", "b"), with_roots("c", "c", "c"), with_roots("d", "e", "f")],
-            "n1"
-        )
-        .is_empty()
-    );
-    let filling = survey([
-        Some(legacy_replica("a", true)),
-        Some(legacy_replica("a", true)),
-        Some(legacy_replica("a", false)),
-    ]);
-    assert_eq!(obstacle_messages(&[filling], "n1").len(), 1, "n3 does not count in reads");
-}
-
-#[test]
-fn forgets_matching_root_of_down_node() {
-    let healthy = survey([
-        Some(legacy_replica("a", true)),
-        Some(legacy_replica("a", true)),
-        Some(legacy_replica("a", true)),
-    ]);
-    let degraded = survey([Some(legacy_replica("b", true)), Some(legacy_replica("b", true)), None]);
-    assert_eq!(obstacle_messages(&[healthy, degraded], "n1").len(), 1);
-}
-
-#[test]
-fn picks_largest_group_of_equal_roots() {
-    let (a, b) = (legacy_replica("a", true), legacy_replica("b", true));
-    let group = largest_matching_group(&[("n1", &a), ("n2", &b), ("n3", &b)]);
-    assert_eq!(group, BTreeSet::from(["n2".to_owned(), "n3".to_owned()]));
+    assert!(obstacle_messages(&moving, "n1")[0].contains("4 partitions still to be moved"));
 }
 
 #[test]
@@ -170,7 +123,7 @@ fn unreadable_copy_does_not_count() {
     let refilled = PartitionDocument { counts: false, ..replica(&["n1", "n2"]) };
     let in_sync = || Some(replica(ALL));
     assert_eq!(
-        obstacle_messages(&[survey([in_sync(), in_sync(), Some(refilled)])], "n1"),
+        obstacle_messages(&survey([in_sync(), in_sync(), Some(refilled)]), "n1"),
         ["1 partition would have 1 copy in sync of 2 that are needed; n3 has not caught up"]
     );
 }
@@ -178,19 +131,18 @@ fn unreadable_copy_does_not_count() {
 #[test]
 fn replica_with_quarantined_object_is_no_complete_copy() {
     let damaged = PartitionDocument { set_aside: 1, ..replica(ALL) };
-    let surveys = [survey([Some(damaged), Some(replica(ALL)), Some(replica(ALL))])];
-    assert!(obstacle_messages(&surveys, "n3")[0].ends_with("n1 has not caught up"));
-    assert!(obstacle_messages(&surveys, "n1").is_empty());
+    let survey = survey([Some(damaged), Some(replica(ALL)), Some(replica(ALL))]);
+    assert!(obstacle_messages(&survey, "n3")[0].ends_with("n1 has not caught up"));
+    assert!(obstacle_messages(&survey, "n1").is_empty());
 }
 
 #[test]
 fn silent_node_is_no_copy_although_its_peers_still_list_it() {
     let mut survey = survey([Some(replica(ALL)), Some(replica(ALL)), Some(replica(ALL))]);
     survey.nodes[1].response = Err("timed out".to_owned());
-    let surveys = [survey];
-    assert!(obstacle_messages(&surveys, "n3")[0].ends_with("n2 can't be queried from here"));
+    assert!(obstacle_messages(&survey, "n3")[0].ends_with("n2 can't be queried from here"));
     assert_eq!(
-        obstacle_messages(&surveys, "n2"),
+        obstacle_messages(&survey, "n2"),
         ["it is up, but can't be queried from here: timed out"]
     );
 }
@@ -199,10 +151,9 @@ fn silent_node_is_no_copy_although_its_peers_still_list_it() {
 fn remaining_nodes_must_reach_each_other() {
     let survey = survey([Some(replica(ALL)), Some(replica(ALL)), Some(replica(ALL))]);
     let nodes = ["n1", "n2"].map(str::to_owned);
-    let mut copies = CopyTracker { broken_links: vec![nodes.clone()], ..CopyTracker::default() };
-    copies.observe(&survey);
-    let obstacles =
-        |target: usize| obstacles(&survey, &survey.cluster.members[target], None, &copies);
+    let mut report = with_machines(&survey);
+    report.nodes[0].response.as_mut().expect("it is up").silent_peers = vec!["n2".to_owned()];
+    let obstacles = |target: usize| obstacles(&report, &survey.cluster.members[target]);
     assert_eq!(obstacles(1), []);
     assert_eq!(obstacles(2), [Obstacle::BrokenLink { nodes }]);
 }
@@ -212,7 +163,25 @@ fn endpoint_with_stale_ring_approves_nothing() {
     let mut stale = survey([Some(replica(ALL)), Some(replica(ALL)), Some(replica(ALL))]);
     stale.nodes[2].response.as_mut().expect("it is up").ring_version += 1;
     assert_eq!(
-        obstacle_messages(&[stale], "n3")[0],
+        obstacle_messages(&stale, "n3")[0],
         "n3 has a newer ring than the endpoint, so ask n3"
     );
+}
+
+#[test]
+fn region_that_is_away_blocks_only_a_stop_that_costs_a_majority() {
+    // The other region is one node that is down, and stands for all its owners.
+    let messages = |all_owners: u64, local_copies: &[&str]| {
+        let replica = || Some(PartitionDocument { wanted: all_owners, ..replica(local_copies) });
+        let mut survey = survey([replica(), replica(), replica()]);
+        let far = serde_json::json!({ "name": "far", "id": "far", "state": "down" });
+        survey.cluster.members.push(serde_json::from_value(far).expect("a member"));
+        let region = |name, members| serde_json::json!({ "name": name, "members": members, "replicas": 3, "in_service": true, "is_local": false });
+        let regions = serde_json::json!([region("eu", ALL), region("us", &["far"])]);
+        survey.regions = serde_json::from_value(regions).expect("regions");
+        obstacle_messages(&survey, "n1").len()
+    };
+    assert_eq!(messages(6, ALL), 0, "three of six are no majority anyway");
+    assert_eq!(messages(4, ALL), 1, "three of four are one");
+    assert_eq!(messages(6, &["n1", "n2"]), 1, "the region needs its own quorum");
 }

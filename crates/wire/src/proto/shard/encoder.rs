@@ -1,10 +1,11 @@
 //! Queues a shard's messages for one connection, in their cheapest form.
 
+use stator_core::protocol::message::ShardMessage;
+
 use super::compact::{self, Header};
 use crate::frame::FrameError;
 use crate::frame::queue::{FrameQueue, MAX_BATCH};
 use crate::proto::encode_shard_compact;
-use stator_core::protocol::message::ShardMessage;
 
 #[derive(Debug, Default)]
 pub struct ShardEncoder {

@@ -153,15 +153,11 @@ impl Pushes {
             }
         }
         let mut queries = self.queries.iter();
-        let (&number, _) = queries.find(|(_, running)| self.is_query_finished(running, cx))?;
+        let (&number, _) = queries.find(|(_, running)| Self::is_query_finished(running, cx))?;
         self.queries.remove(&number).map(|running| (running.query, running.answered))
     }
 
-    fn is_query_finished(
-        &self,
-        RunningQuery { query, answered, .. }: &RunningQuery,
-        cx: &Shared,
-    ) -> bool {
+    fn is_query_finished(RunningQuery { query, answered, .. }: &RunningQuery, cx: &Shared) -> bool {
         let needs_majority = query.majority_until.is_some_and(|until| cx.now.instant < until);
         query.awaited.difference(answered).all(|&node| cx.is_down(node))
             && (!needs_majority || cx.is_majority(answered))

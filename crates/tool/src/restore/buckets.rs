@@ -1,0 +1,182 @@
+//! Prepares a cluster for a backup's objects: bucket properties, strong databases and strong keys' versions.
+//!
+//! Nothing here drops a bucket. Whatever can't be restored is reported in [`Differences`].
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use stator_client::{BucketSettings, ClientError};
+use stator_core::lifecycle::Databases;
+use stator_core::object::BucketName;
+
+use super::{Restore, Selector, bucket_names, selected_prefixes};
+use crate::backup::format::Backup;
+use crate::bucket::{Bucket, RestorePlan, SavedBucket, redis_database, settings};
+use crate::cluster::Remote;
+use crate::cluster::is_unauthorized;
+use crate::failure::Failure;
+use crate::keys::{format_key, from_percent};
+use crate::versions;
+
+/// How the cluster will differ from the backed-up one.
+#[derive(Default)]
+pub struct Differences {
+    pub warnings: Vec<String>,
+    /// Differences that hide data from applications, and so fail the restore.
+    pub errors: Vec<String>,
+}
+
+/// Finds the Redis databases that were made strong since the backup, and maps their old bucket names to the
+/// current ones.
+pub async fn strong_replacements(
+    client: &Remote,
+    backup: &Backup,
+    selectors: &[Selector],
+) -> Result<BTreeMap<Bytes, Bytes>, Failure> {
+    let mut renamed = BTreeMap::new();
+    for name in bucket_names(backup) {
+        let Some(database) = redis_database(&name) else { continue };
+        let is_selected = !selected_prefixes(selectors, &name).is_empty();
+        // The name also matters if only the strong bucket is restored, which then holds both databases' keys.
+        let strong = BucketName::for_strong_redis_database(database);
+        if !is_selected && selected_prefixes(selectors, strong.as_bytes()).is_empty() {
+            continue;
+        }
+        let current = match Bucket::fetch(client, &name).await {
+            Err(error) if is_unauthorized(&error) && !is_selected => continue,
+            current => current?,
+        };
+        renamed.extend(current.replacement().map(|strong| (name, strong.to_owned().into())));
+    }
+    Ok(renamed)
+}
+
+/// Creates buckets with their properties, makes databases strong, and raises the versions of strong keys.
+pub async fn prepare(
+    restore: &Restore,
+    backup: &Backup,
+    selectors: &[Selector],
+) -> Result<Differences, Failure> {
+    let mut differences = Differences::default();
+    for bucket in &backup.missing_buckets {
+        if !selected_prefixes(selectors, bucket).is_empty() {
+            differences.errors.push(format!(
+                "{} was dropped while this backup ran: restore it from an earlier one, with --at",
+                format_key(bucket)
+            ));
+        }
+    }
+    let client = restore.writer.cluster();
+    let defaults = Bucket::defaults(client).await?;
+    // A user who may not see the regions gets the node's error instead.
+    let regions =
+        client.overview().await.map_or(u64::MAX, |overview| overview.regions.len().max(1) as u64);
+    let mut has_strong = false;
+    for text in backup.buckets.iter().filter(|text| !text.is_empty()) {
+        let saved: SavedBucket = serde_json::from_str(text)
+            .map_err(|error| Failure::new(format!("the backup has a damaged bucket: {error}")))?;
+        let name: Bytes = from_percent(saved.name.unwrap_or_default().as_ref())?;
+        let prefixes = selected_prefixes(selectors, &name);
+        if prefixes.is_empty() {
+            continue;
+        }
+        for selector in selectors
+            .iter()
+            .filter(|selector| selector.bucket == name && selector.prefix.is_empty())
+        {
+            selector.has_matched.store(true, Ordering::Relaxed);
+        }
+        let name = restore.target_bucket(&name);
+        has_strong |= BucketName::is_strong_name(name);
+        let current = Bucket::fetch(client, name).await?;
+        let resets = restore.deletes && prefixes.contains(&Bytes::new());
+        let plan = RestorePlan { name, current: &current, defaults: &defaults, regions, resets };
+        let settings = plan.settings(saved.settings, &mut differences.warnings);
+        if settings.is_empty() {
+            if !current.exists() && restore.dry_run.is_none() {
+                differences.warnings.extend(create_with_defaults(client, name).await);
+            }
+            continue;
+        }
+        let description = format!("{} to {}", format_key(name), settings::arguments(&settings));
+        if restore.dry_run.is_some() {
+            differences
+                .warnings
+                .extend(current.exists().then(|| format!("the restore would set {description}")));
+        } else if let Err(error) = client.retry(|| client.set_bucket(name, &settings)).await {
+            let message = format!("can't set {description}: {error}");
+            if !current.exists() {
+                // The first write would create the bucket with the default properties.
+                return Err(Failure::new(message)
+                    .with_advice("create the bucket with `stator bucket set`, and restore again"));
+            }
+            differences.warnings.push(message);
+        }
+    }
+    restore_databases(restore, backup, selectors, &mut differences).await?;
+    if has_strong && restore.dry_run.is_none() {
+        let max_version = backup.contents().unwrap_or_default().max_version();
+        differences.warnings.extend(versions::raise_with_margin(client, max_version).await?);
+    }
+    Ok(differences)
+}
+
+/// Creates a bucket that may have no objects. Returns a warning if that fails.
+async fn create_with_defaults(client: &Remote, name: &[u8]) -> Option<String> {
+    let settings = BucketSettings::new();
+    match client.retry(|| client.set_bucket(name, &settings)).await {
+        // Such a restore needs no `admin` permission, since the first write creates the bucket.
+        Err(ClientError::Problem(problem)) if problem.status == 403 => None,
+        Err(error) => {
+            Some(format!("{} is only created if it has objects: {error}", format_key(name)))
+        }
+        Ok(()) => None,
+    }
+}
+
+/// Makes the Redis databases strong that were strong in the backup. Their keys are in `strong.redis.N`, where
+/// an ordinary database N doesn't look.
+async fn restore_databases(
+    restore: &Restore,
+    backup: &Backup,
+    selectors: &[Selector],
+    differences: &mut Differences,
+) -> Result<(), Failure> {
+    let client = restore.writer.cluster();
+    let buckets = bucket_names(backup);
+    for database in 0..Databases::COUNT {
+        let plain = BucketName::for_redis_database(database).as_bytes().clone();
+        let strong = BucketName::for_strong_redis_database(database).as_bytes().clone();
+        let was_strong = backup.strong_databases.as_ref().map(|list| list.contains(&database));
+        let has_keys = buckets.contains(&strong);
+        if !was_strong.unwrap_or(has_keys && !buckets.contains(&plain))
+            || selected_prefixes(selectors, &strong).is_empty()
+            || *restore.target_bucket(&strong) != strong
+            || client
+                .retry(|| client.strong_databases())
+                .await?
+                .is_some_and(|list| list.contains(&database))
+        {
+            continue;
+        }
+        let command = format!("`stator bucket make-strong redis.{database}`");
+        if was_strong.is_none() {
+            differences.warnings.push(format!("this backup doesn't record whether Redis database {database} was strong. If it was, run {command}; until then, its keys are only in database {}", database + Databases::COUNT));
+            continue;
+        }
+        // A conversion drops the old bucket, with its properties.
+        let reason = if Bucket::fetch(client, &plain).await?.exists() {
+            format!("redis.{database} exists here")
+        } else if restore.dry_run.is_none()
+            && let Err(error) = client.retry(|| client.make_strong(database)).await
+        {
+            error.to_string()
+        } else {
+            continue;
+        };
+        let list = if has_keys { &mut differences.errors } else { &mut differences.warnings };
+        list.push(format!("Redis database {database} was not made strong, so it doesn't show the restored keys ({reason}): once it is empty, run {command}"));
+    }
+    Ok(())
+}

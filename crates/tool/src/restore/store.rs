@@ -1,0 +1,297 @@
+//! Restores a single object from a backup: keeps, finishes or replaces the one that it finds.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use stator_client::{
+    BucketSettings, ClientError, Conditions, Decided, Expiry, ObjectName, StoredObject, StoredValue,
+};
+use stator_core::object::{BucketName, ObjectKey, StrongState};
+
+use super::object::{Object, stored_value};
+use crate::backup::format::PackedObject;
+use crate::writer::collection::{additions, differences, into_members, of_same_kind};
+use crate::writer::compare::is_same;
+use crate::writer::{Marking, Writer, is_provisional, is_unfinished_typed};
+
+/// The delays between write retries after creating a bucket. A majority learns of the bucket immediately, but
+/// the write's coordinator may lag behind.
+const BUCKET_RETRY_DELAYS: [Duration; 4] =
+    [Duration::ZERO, Duration::from_millis(200), Duration::from_secs(2), Duration::from_secs(10)];
+
+/// The outcome of restoring an object.
+pub(super) enum RestoreOutcome {
+    Stored {
+        bytes: u64,
+        /// Whether older siblings were dropped because the bucket keeps only one value.
+        newest_only: bool,
+    },
+    Kept,
+    Expired,
+    /// The backup contains only a tombstone.
+    Deleted,
+}
+
+/// Why an object could not be restored.
+pub(super) enum RestoreError {
+    Failed(String),
+    /// The error affects all objects, so the restore must stop.
+    Fatal(ClientError),
+}
+
+impl From<String> for RestoreError {
+    fn from(reason: String) -> Self {
+        Self::Failed(reason)
+    }
+}
+
+impl From<ClientError> for RestoreError {
+    fn from(error: ClientError) -> Self {
+        match &error {
+            ClientError::Unreachable { .. } => Self::Fatal(error),
+            ClientError::Problem(problem) if matches!(problem.status, 401 | 403) => {
+                Self::Fatal(error)
+            }
+            ClientError::Problem(problem) if problem.slug == "too-many-siblings" => Self::Failed(
+                "its siblings exceed the bucket's limits: run `stator bucket set BUCKET \
+                 max_siblings=1600`, restore again without --delete, and set it back"
+                    .to_owned(),
+            ),
+            _ if may_be_bucket_limit(&error) => Self::Fatal(error),
+            _ => Self::Failed(error.to_string()),
+        }
+    }
+}
+
+/// Whether a write may have been refused by the cluster's bucket limit, which the native protocol reports as
+/// a missing permission.
+fn may_be_bucket_limit(error: &ClientError) -> bool {
+    let ClientError::Problem(problem) = error else { return false };
+    matches!(problem.slug.as_str(), "too-many-buckets" | "no-right")
+}
+
+/// The destination and options of a restore.
+pub struct Restore {
+    pub writer: Writer,
+    /// Whether to overwrite data written since the backup.
+    pub overwrite: bool,
+    /// Whether to undo everything since the backup, including new keys and changed properties.
+    pub deletes: bool,
+    /// The number of objects to write or delete concurrently.
+    pub jobs: usize,
+    /// Maps bucket names in the backup to different destination buckets.
+    pub bucket_renames: BTreeMap<Bytes, Bytes>,
+    /// Set for a dry run: receives each planned action, and nothing is written.
+    pub dry_run: Option<fn(Action, ObjectName<'_>)>,
+}
+
+/// What a restore does to a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    Create,
+    Replace,
+    Delete,
+}
+
+impl Action {
+    const fn for_put(existing: &[StoredValue]) -> Self {
+        if existing.is_empty() { Self::Create } else { Self::Replace }
+    }
+}
+
+impl Restore {
+    /// The destination for a bucket in the backup.
+    pub(super) fn target_bucket<'a>(&'a self, bucket: &'a Bytes) -> &'a Bytes {
+        self.bucket_renames.get(bucket).unwrap_or(bucket)
+    }
+
+    /// In a dry run, reports the action and returns `true`.
+    pub(super) fn report_if_dry_run(&self, action: Action, name: ObjectName<'_>) -> bool {
+        self.dry_run.inspect(|report| report(action, name)).is_some()
+    }
+
+    /// Stores an object, with its member rows if it is a set or map. Creates the bucket explicitly if needed:
+    /// once the cluster reaches its bucket limit, writes no longer create buckets.
+    pub(super) async fn store(
+        &self,
+        stored: PackedObject,
+        members: Vec<(ObjectKey, Bytes)>,
+    ) -> Result<RestoreOutcome, RestoreError> {
+        let cluster = self.writer.cluster();
+        self.writer.watch_drops(&stored.bucket).await?;
+        for delay in BUCKET_RETRY_DELAYS {
+            match self.try_store(&stored, members.clone()).await {
+                Err(RestoreError::Fatal(error)) if may_be_bucket_limit(&error) => {
+                    let defaults = BucketSettings::new();
+                    let create = || cluster.set_bucket(&stored.bucket, &defaults);
+                    if cluster.retry(create).await.is_err() {
+                        return Err(RestoreError::Fatal(error));
+                    }
+                    cluster.sleep(delay).await;
+                }
+                result => return result,
+            }
+        }
+        self.try_store(&stored, members).await
+    }
+
+    async fn try_store(
+        &self,
+        stored: &PackedObject,
+        members: Vec<(ObjectKey, Bytes)>,
+    ) -> Result<RestoreOutcome, RestoreError> {
+        let name = ObjectName { bucket: &stored.bucket, key: &stored.key };
+        let now = self.writer.cluster().now();
+        if StrongState::is_encoded(&stored.state) {
+            let state = StrongState::decode(&stored.state).map_err(|error| error.to_string())?;
+            if state.legacy.is_none() {
+                let fence = Some(state.fence).filter(|fence| *fence > 0);
+                return Ok(
+                    match state.value().map(|value| stored_value(value, now)).transpose()? {
+                        Some(Some(value)) => self.store_strong(name, &value, fence, false).await?,
+                        Some(None) => {
+                            self.store_fence(name, fence, RestoreOutcome::Expired).await?
+                        }
+                        None => self.store_fence(name, fence, RestoreOutcome::Deleted).await?,
+                    },
+                );
+            }
+        }
+        let object = Object::decode(&stored.state, members, now)?;
+        if object.is_deleted {
+            return Ok(RestoreOutcome::Deleted);
+        }
+        let object = self.writer.adapt(&stored.bucket, object.values).await?;
+        let Some(first) = object.values.first() else {
+            self.expire_unfinished(name).await?;
+            return Ok(RestoreOutcome::Expired);
+        };
+        if BucketName::is_strong_name(name.bucket) {
+            return Ok(self.store_strong(name, first, None, object.newest_only).await?);
+        }
+        let outcome =
+            RestoreOutcome::Stored { bytes: object.bytes(), newest_only: object.newest_only };
+        let is_stored = self.restore_object(name, object.values).await?;
+        Ok(if is_stored { outcome } else { RestoreOutcome::Kept })
+    }
+
+    /// Writes the values alongside or over the existing ones. Returns `false` if no write is needed.
+    async fn restore_object(
+        &self,
+        name: ObjectName<'_>,
+        mut values: Vec<StoredValue>,
+    ) -> Result<bool, ClientError> {
+        let StoredObject { values: mut existing, context, .. } =
+            self.writer.read(name, None).await?;
+        let provisional_index = existing.iter().position(|value| is_provisional(value, &values));
+        if provisional_index.is_none() && self.should_keep(&existing, &values) {
+            return Ok(false);
+        }
+        if self.report_if_dry_run(Action::for_put(&existing), name) {
+            return Ok(true);
+        }
+        let (updates, siblings) =
+            match existing.iter().find_map(|old| of_same_kind(old, &values[0])) {
+                Some((container, old, new)) if !self.overwrite => (
+                    additions(container, old, &into_members(new)),
+                    difference(&values[1..], &existing),
+                ),
+                // Apply only the differences. A full replacement would delete all members first, and lose them if
+                // the next write were refused.
+                Some((container, old, new)) if existing.len() == 1 => {
+                    (differences(container, old, &into_members(new)), values[1..].to_vec())
+                }
+                _ => {
+                    if let Some(index) = provisional_index.filter(|_| !self.overwrite) {
+                        // Rewrite the other siblings too, since the provisional one can only be replaced with a
+                        // context that covers them all.
+                        existing.remove(index);
+                        values.extend(difference(&existing, &values));
+                    }
+                    self.writer.replace(name, &values, context.as_ref(), Marking::Marked).await?;
+                    return Ok(true);
+                }
+            };
+        self.writer.update(name, &updates).await?;
+        self.writer.put_all(name, &siblings, None).await?;
+        self.writer.expire(name, values[0].expiry).await?;
+        Ok(true)
+    }
+
+    /// Expires the remains of a partially restored typed object whose real expiry has since passed.
+    async fn expire_unfinished(&self, name: ObjectName<'_>) -> Result<(), ClientError> {
+        if self.dry_run.is_none()
+            && self.writer.read(name, None).await?.values.iter().any(is_unfinished_typed)
+        {
+            self.writer.expire(name, Expiry::At(self.writer.cluster().now())).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether the existing values should be left unchanged.
+    fn should_keep(&self, existing: &[StoredValue], values: &[StoredValue]) -> bool {
+        let are_same =
+            || difference(existing, values).is_empty() && difference(values, existing).is_empty();
+        !existing.is_empty() && (!self.overwrite || are_same())
+    }
+
+    /// Restores the fence of a strong key without a value, so that writers with a stale token are still refused.
+    async fn store_fence(
+        &self,
+        name: ObjectName<'_>,
+        fence: Option<u64>,
+        outcome: RestoreOutcome,
+    ) -> Result<RestoreOutcome, ClientError> {
+        if fence.is_some() && self.dry_run.is_none() {
+            self.writer
+                .cluster()
+                .write_if(name, None, Conditions { version: Some(0), fence })
+                .await?;
+        }
+        Ok(outcome)
+    }
+
+    async fn store_strong(
+        &self,
+        name: ObjectName<'_>,
+        value: &StoredValue,
+        fence: Option<u64>,
+        newest_only: bool,
+    ) -> Result<RestoreOutcome, ClientError> {
+        let stored = RestoreOutcome::Stored { bytes: value.value.len() as u64, newest_only };
+        // Reads don't return the fence, so a fenced key is always written.
+        if self.overwrite && fence.is_none() || self.dry_run.is_some() {
+            let existing = self.writer.read(name, None).await?.values;
+            if self.should_keep(&existing, std::slice::from_ref(value)) {
+                return Ok(RestoreOutcome::Kept);
+            }
+            if self.report_if_dry_run(Action::for_put(&existing), name) {
+                return Ok(stored);
+            }
+        }
+        let version = (!self.overwrite).then_some(0);
+        let store = |fence| {
+            self.writer.cluster().write_if(name, Some(value), Conditions { version, fence })
+        };
+        let outcome = match store(fence).await? {
+            // The key already has a higher fence. Retry without ours, which leaves the higher one in place.
+            Decided::Refused { version, .. } if self.overwrite || version == 0 => {
+                store(None).await?
+            }
+            outcome => outcome,
+        };
+        Ok(match outcome {
+            Decided::Done { .. } => stored,
+            Decided::Refused { .. } => RestoreOutcome::Kept,
+        })
+    }
+}
+
+/// Returns the `values` that are not in `others`.
+fn difference(values: &[StoredValue], others: &[StoredValue]) -> Vec<StoredValue> {
+    let is_new = |value: &&StoredValue| {
+        !others.iter().any(|other| other.expiry == value.expiry && is_same(other, value, false))
+    };
+    values.iter().filter(is_new).cloned().collect()
+}

@@ -1,0 +1,264 @@
+//! Writes whole objects: siblings, and sets or maps of any size. A restore, an import and a copy differ only in
+//! whether they keep, replace or compare what they find.
+//!
+//! Such an object takes several requests. The writer can mark it until the last one, by a provisional expiry on its
+//! first value, so that a later restore can tell an unfinished object from a client's.
+
+pub(crate) mod collection;
+pub mod compare;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, UNIX_EPOCH};
+
+use bytes::Bytes;
+use stator_client::types::{Document, Kind, Update, json};
+use stator_client::{Context, Expiry, ObjectName, StoredObject, StoredValue, human};
+use stator_core::object::BucketName;
+use tokio::sync::Mutex;
+
+use self::collection::{PART_BYTES, into_members, is_typed, split_into_parts};
+use self::compare::is_same;
+use crate::bucket::Bucket;
+use crate::cluster::{Attempts, Remote, Reply};
+use crate::drops::DropWatch;
+use crate::failure::Failure;
+
+/// The default provisional expiry, in seconds since 1970: 9876-05-04T03:02:01Z.
+const FAR_FUTURE_SECS: u64 = 249_499_969_321;
+
+/// Whether an object is marked while it is incomplete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Marking {
+    Marked,
+    Unmarked,
+}
+
+/// An object's values, as its new bucket keeps them.
+#[derive(Default)]
+pub(crate) struct NewValues {
+    /// A typed value comes first.
+    pub(crate) values: Vec<StoredValue>,
+    /// Whether older siblings were dropped because the bucket keeps only one value.
+    pub(crate) newest_only: bool,
+    has_ttl: bool,
+}
+
+impl NewValues {
+    pub(crate) fn equals(&self, existing: &[StoredValue]) -> bool {
+        let is_stored = |value| existing.iter().any(|stored| is_same(stored, value, self.has_ttl));
+        existing.len() == self.values.len() && self.values.iter().all(is_stored)
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.values.iter().map(|value| value.value.len() as u64).sum()
+    }
+}
+
+/// The bucket properties that affect an import.
+#[derive(Clone, Copy)]
+struct BucketRules {
+    /// Whether the bucket keeps only one value per object.
+    is_single_valued: bool,
+    /// Whether the bucket has a default TTL.
+    has_ttl: bool,
+}
+
+pub struct Writer {
+    cluster: Remote,
+    pub(crate) update_attempts: Attempts,
+    rules: Mutex<BTreeMap<Bytes, BucketRules>>,
+    drops: DropWatch,
+}
+
+impl Writer {
+    pub fn new(cluster: Remote) -> Self {
+        Self {
+            cluster,
+            update_attempts: Attempts::Several,
+            rules: Mutex::default(),
+            drops: DropWatch::default(),
+        }
+    }
+
+    pub(crate) const fn cluster(&self) -> &Remote {
+        &self.cluster
+    }
+
+    /// Must precede the first write to a bucket.
+    pub(crate) async fn watch_drops(&self, bucket: &Bytes) -> Reply<()> {
+        self.drops.watch(&self.cluster, bucket).await
+    }
+
+    /// Fails if stored objects have been dropped with their bucket.
+    pub async fn check_drops(&self) -> Result<(), Failure> {
+        self.drops.check(&self.cluster).await
+    }
+
+    /// Selects the values that the bucket would keep.
+    pub(crate) async fn adapt(
+        &self,
+        bucket: &Bytes,
+        mut values: Vec<StoredValue>,
+    ) -> Reply<NewValues> {
+        let now = self.cluster.now();
+        values.retain(|value| !matches!(value.expiry, Expiry::At(at) if at <= now));
+        if values.is_empty() {
+            return Ok(NewValues::default());
+        }
+        for value in &mut values {
+            // Clamp the expiry as it will be stored, so that a second import finds it unchanged.
+            if let Expiry::At(at) = &mut value.expiry {
+                *at = human::clamp_time(*at);
+            }
+        }
+        let BucketRules { is_single_valued, has_ttl } = self.rules(bucket).await?;
+        let newest_only = is_single_valued && values.len() > 1;
+        if newest_only {
+            // RFC 3339 in UTC sorts chronologically. On a tie, the last value wins.
+            let newest = values.into_iter().max_by(|a, b| a.written_at.cmp(&b.written_at));
+            values = newest.into_iter().collect();
+        }
+        for value in
+            values.iter_mut().filter(|value| BucketName::is_strong_name(bucket) && is_typed(value))
+        {
+            // A strong key stores a counter as plain digits.
+            if value.meta.get("type").is_some_and(|kind| kind == Kind::Counter.name())
+                && value.meta.len() == 1
+            {
+                (value.content_type, value.meta) = Default::default();
+            }
+        }
+        // A typed value replaces all existing values, so it is written first.
+        values.sort_by_key(|value| !is_typed(value));
+        Ok(NewValues { values, newest_only, has_ttl })
+    }
+
+    async fn rules(&self, name: &Bytes) -> Reply<BucketRules> {
+        let mut cache = self.rules.lock().await;
+        if let Some(rules) = cache.get(name) {
+            return Ok(*rules);
+        }
+        let bucket = Bucket::fetch(&self.cluster, name).await?;
+        let rules =
+            BucketRules { is_single_valued: bucket.is_single_valued(), has_ttl: bucket.has_ttl() };
+        cache.insert(name.clone(), rules);
+        Ok(rules)
+    }
+
+    pub(crate) async fn read(&self, name: ObjectName<'_>, r: Option<u8>) -> Reply<StoredObject> {
+        self.cluster.retry(|| self.cluster.get(name, r)).await
+    }
+
+    /// Replaces the versions that `context` covers. Each sibling is written with that context, so that they don't
+    /// replace each other.
+    pub(crate) async fn replace(
+        &self,
+        name: ObjectName<'_>,
+        values: &[StoredValue],
+        context: Option<&Context>,
+        marking: Marking,
+    ) -> Reply<()> {
+        let Some((first, siblings)) = values.split_first() else { return Ok(()) };
+        let mut parts = parts_of(name.bucket, first, marking).into_iter();
+        let mut head = first.clone();
+        let is_split = parts.len() > 0;
+        if let Some(part) = parts.next() {
+            head.value = json::write(&part).into();
+        }
+        let is_marked = marking == Marking::Marked && (is_split || !siblings.is_empty());
+        if is_marked {
+            head.expiry = provisional_expiry(first);
+        }
+        let head_context = self.put(name, &head, context).await?;
+        let mut expiry = first.expiry;
+        if is_split && !is_marked {
+            // The node has turned a time to live into a time. Without a value, that time has passed already.
+            let stored = self.read(name, None).await?.values;
+            let Some(stored) = stored.iter().find(|value| is_typed(value)) else { return Ok(()) };
+            expiry = stored.expiry;
+        }
+        self.update(name, &parts.map(Update::with_members_of).collect::<Vec<_>>()).await?;
+        self.put_all(name, siblings, context).await?;
+        if is_marked && !is_typed(first) {
+            self.put(name, first, head_context.as_ref()).await?;
+        } else if is_marked || is_split && expiry != Expiry::Never {
+            // If an unmarked collection has expired midway, its later parts have created it again without an expiry.
+            self.expire(name, expiry).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn update(&self, name: ObjectName<'_>, updates: &[Update]) -> Reply<()> {
+        for update in updates {
+            self.cluster.retry(|| self.cluster.update(name, update, self.update_attempts)).await?;
+        }
+        Ok(())
+    }
+
+    /// Sets a typed value's expiry.
+    pub(crate) async fn expire(&self, name: ObjectName<'_>, expiry: Expiry) -> Reply<()> {
+        let at = if let Expiry::At(at) = expiry { Some(at) } else { None };
+        self.cluster.retry(|| self.cluster.expire(name, at)).await
+    }
+
+    pub(crate) async fn put_all(
+        &self,
+        name: ObjectName<'_>,
+        values: &[StoredValue],
+        context: Option<&Context>,
+    ) -> Reply<()> {
+        for value in values {
+            self.put(name, value, context).await?;
+        }
+        Ok(())
+    }
+
+    /// Stores a value and returns a context that covers it, or `None` if the value has expired in the meantime.
+    async fn put(
+        &self,
+        name: ObjectName<'_>,
+        value: &StoredValue,
+        context: Option<&Context>,
+    ) -> Reply<Option<Context>> {
+        match self.cluster.retry(|| self.cluster.put(name, value, context)).await {
+            Err(_) if matches!(value.expiry, Expiry::At(at) if at <= self.cluster.now()) => {
+                Ok(None)
+            }
+            result => result,
+        }
+    }
+}
+
+/// The parts of a set or map, or none if it counts as one write. Even a small one has several rows, so a mark must
+/// cover it. A strong key stores any collection as one value.
+fn parts_of(bucket: &[u8], value: &StoredValue, marking: Marking) -> Vec<Document> {
+    let is_small = marking == Marking::Unmarked && value.value.len() <= PART_BYTES;
+    if is_small || !is_typed(value) || BucketName::is_strong_name(bucket) {
+        return Vec::new();
+    }
+    let Ok(document) = json::read(&value.value) else { return Vec::new() };
+    let Some(container) = document.kind().container() else { return Vec::new() };
+    let members = into_members(document);
+    if members.len() > 1 { split_into_parts(container, members.iter()) } else { Vec::new() }
+}
+
+/// The expiry that marks the first value of an unfinished object. For typed values it is a constant, because
+/// the next restore may use a newer backup.
+fn provisional_expiry(first: &StoredValue) -> Expiry {
+    match first.expiry {
+        Expiry::At(at) if !is_typed(first) => Expiry::At(at + Duration::from_millis(1)),
+        _ => Expiry::At(UNIX_EPOCH + Duration::from_secs(FAR_FUTURE_SECS)),
+    }
+}
+
+pub(crate) fn is_unfinished_typed(value: &StoredValue) -> bool {
+    is_typed(value) && value.expiry == provisional_expiry(value)
+}
+
+/// Whether `existing` is a provisional value left by an interrupted restore.
+pub(crate) fn is_provisional(existing: &StoredValue, values: &[StoredValue]) -> bool {
+    let is_provisional_of = |value: &StoredValue| {
+        existing.value == value.value && existing.expiry == provisional_expiry(value)
+    };
+    is_unfinished_typed(existing) || values.iter().any(is_provisional_of)
+}
