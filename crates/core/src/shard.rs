@@ -69,12 +69,13 @@ use crate::hints::HintLimits;
 use crate::identity::{BootNumber, NodeId};
 use crate::object::ObjectKey;
 use crate::object::context::Sealer;
+use crate::peers::delivery::Proposal;
 use crate::peers::probes::PROBE_INTERVAL;
 use crate::protocol::changes::CHANGE_RETENTION;
 use crate::protocol::collect::COLLECT_INTERVAL;
 use crate::protocol::effect::{Effect, Effects, Input, Ticket, Timer, WarmupId};
 use crate::protocol::mark::Mark;
-use crate::protocol::message::RequestId;
+use crate::protocol::message::{RequestId, ShardMessage};
 use crate::protocol::request::ClientRequestId;
 use crate::protocol::store::ReadStore;
 use crate::random::Random;
@@ -485,6 +486,10 @@ impl Shard {
     fn dispatch(&mut self, id: RequestId, event: Event, env: &mut Env<'_>) {
         if let Some(request) = self.requests.remove(&id) {
             return self.step_machine(id, request, event, env);
+        }
+        // The proposer may have ended long before a distant owner responds.
+        if let Event::Response(owner, ShardMessage::PaxosResponse { number, .. }) = event {
+            self.shared.deliveries.end_proposal(Proposal { request: id, number, owner });
         }
         match self.owner_of(id) {
             Some(IdOwner::Postponed) => self.step_postponed(id, &event, env),

@@ -9,7 +9,7 @@ use stator_client::{
 };
 use stator_core::feature::DataFormat;
 use stator_core::identity::NodeId;
-use stator_core::membership::admin::MemberStatus;
+use stator_core::membership::admin::{MemberState, MemberStatus};
 use stator_core::protocol::status::{BackgroundCounts, NodeStatus, PartitionStatus, ShardStatus};
 use stator_core::protocol::store::StoreStats;
 use stator_core::ring::Ring;
@@ -20,6 +20,8 @@ use stator_core::token::Partition;
 use crate::ages::CheckAges;
 use crate::fault_tolerance;
 
+/// How long a node that starts may take to hear from a running peer.
+const FIRST_CONTACT_TIME: Duration = Duration::from_secs(7);
 /// The maximum number of lost choices in a report.
 const MAX_LOST_CHOICES: usize = 10;
 
@@ -47,7 +49,11 @@ pub fn report(
     members: &[MemberStatus],
     detail: Detail,
 ) -> NodeReport {
-    let silent = members.iter().filter(|member| member.phi >= MemberDocument::SILENT_PHI);
+    let silent = members.iter().filter(|member| {
+        // A peer that has not been heard since the start has no phi.
+        let is_unheard = member.state == MemberState::Down && machine.uptime >= FIRST_CONTACT_TIME;
+        is_unheard || member.phi >= MemberDocument::SILENT_PHI
+    });
     let mut report = NodeReport::default();
     report.clock_offset_ms = machine.clock_offset_ms;
     report.disk_stalled = machine.is_disk_stalled;

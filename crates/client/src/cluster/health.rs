@@ -496,17 +496,19 @@ impl Assessment<'_> {
             problems.push(format!(
                 "{degraded} of {total} partitions have fewer copies in sync than they should"
             ));
-            let advice = "Copies catch up automatically; until then, check with `stator cluster \
-                        safe-to-stop` before you stop a node";
-            // A full disk takes no copies.
-            actions.extend(self.full().next().is_none().then(|| advice.to_owned()));
             // A refill also waits for another owner's damaged objects.
             let has_damage = self.damaged().next().is_some();
             let has_two_losses =
                 |partition: &DegradedPartition| partition.unreadable > usize::from(!has_damage);
             if !self.is_moving && self.degraded.iter().any(has_two_losses) {
-                let advice = "If that has not begun after a minute, several nodes have lost data \
-                            at once: see \"A lost store\" in the manual";
+                let advice = "Stop no node. If no copy has caught up after a minute, several nodes have \
+                            lost data at once, and `stator cluster replace` is needed: see \"A lost \
+                            store\" in the manual";
+                actions.push(advice.to_owned());
+            } else if self.full().next().is_none() {
+                // A full disk would take no copies.
+                let advice = "Copies catch up automatically; until then, check with `stator cluster \
+                            safe-to-stop` before you stop a node";
                 actions.push(advice.to_owned());
             }
         }

@@ -14,6 +14,8 @@ use crate::protocol::message::RequestId;
 use crate::time::Instant;
 use crate::token::Partition;
 
+/// How long an owner in another region may take to answer a strong write.
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of states in flight from one shard to a nearby peer.
 const MAX_STATES_IN_FLIGHT: usize = 64;
 /// No more states are sent while this many bytes are in flight from one shard to a peer.
@@ -72,6 +74,16 @@ pub struct Deliveries {
     missed_counts: BTreeMap<NodeId, u64>,
     /// The missed writes that no exchange has made up for yet.
     backlogs: BTreeMap<(Partition, NodeId), Backlog>,
+    /// The strong writes that an owner in another region has not answered, with the time of each.
+    proposals: BTreeMap<Proposal, (Partition, Instant)>,
+}
+
+/// A proposer's request to one owner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Proposal {
+    pub request: RequestId,
+    pub number: u64,
+    pub owner: NodeId,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -143,6 +155,25 @@ impl Deliveries {
         *backlog = Backlog { since: backlog.since.min(written_at), until: now };
     }
 
+    /// Watches a strong write to another region. A majority may decide it without that region.
+    pub fn start_proposal(&mut self, proposal: Proposal, partition: Partition, now: Instant) {
+        self.proposals.entry(proposal).or_insert((partition, now));
+    }
+
+    pub fn end_proposal(&mut self, proposal: Proposal) {
+        self.proposals.remove(&proposal);
+    }
+
+    /// Counts the unanswered strong writes as missed.
+    pub fn expire_proposals(&mut self, now: Instant) {
+        let is_late =
+            |_: &_, (_, sent_at): &mut (_, Instant)| now.since(*sent_at) >= PROPOSAL_TIMEOUT;
+        let late: Vec<_> = self.proposals.extract_if(.., is_late).collect();
+        for (proposal, (partition, sent_at)) in late {
+            self.record_missed((partition, proposal.owner), sent_at, now);
+        }
+    }
+
     /// Records that a primary has all writes from before `time`.
     pub fn record_caught_up(&mut self, pair: (Partition, NodeId), time: Instant) {
         match self.backlogs.get_mut(&pair) {
@@ -162,7 +193,9 @@ impl Deliveries {
         let missed = self.backlogs.iter().map(|(&(_, primary), backlog)| (primary, backlog.since));
         let in_flight =
             self.in_flight.values().filter(|delivery| delivery.reason == DeliveryReason::Region);
-        missed.chain(in_flight.map(|delivery| (delivery.to, delivery.sent_at)))
+        let proposed =
+            self.proposals.iter().map(|(proposal, &(_, sent_at))| (proposal.owner, sent_at));
+        missed.chain(in_flight.map(|delivery| (delivery.to, delivery.sent_at))).chain(proposed)
     }
 
     /// Takes the pairs that need an exchange because of missed writes.

@@ -198,7 +198,9 @@ impl Shard {
             let compared_at = Some(self.tasks.schedule().sync_time(pair));
             (pair.1, RegionStatus { compared_at, ..RegionStatus::default() })
         });
-        let behind = deliveries.unconfirmed_writes().map(|(node, time)| {
+        // A restart forgets the backlogs, so a peer counts as behind until the first exchange.
+        let returned = self.tasks.schedule().returned_peers();
+        let behind = deliveries.unconfirmed_writes().chain(returned).map(|(node, time)| {
             (node, RegionStatus { behind_since: Some(time), ..RegionStatus::default() })
         });
         for (node, status) in missed.chain(compared).chain(behind) {

@@ -24,6 +24,7 @@ use crate::coordinator::RequestInfo;
 use crate::identity::NodeId;
 use crate::object::{Ballot, ObjectKey, WriteId};
 use crate::peers::RequestKind;
+use crate::peers::delivery::Proposal;
 use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::message::{RequestId, ShardMessage};
 use crate::protocol::request::{RequestError, StrongOutcome, StrongRequest};
@@ -353,6 +354,13 @@ impl StrongKeys {
                 let requester = Requester { node, request, number: id };
                 self.on_paxos_request(IncomingPaxos { requester, epoch, round, key, body }, host);
             } else {
+                let cx = host.cx();
+                if matches!(body, strong::PaxosRequest::Accept { .. })
+                    && cx.view.is_in_other_region(node)
+                {
+                    let proposal = Proposal { request, number: id, owner: node };
+                    cx.deliveries.start_proposal(proposal, partition, cx.now.instant);
+                }
                 let message = ShardMessage::Paxos {
                     request,
                     number: id,

@@ -130,6 +130,11 @@ impl Schedule {
         self.out_of_sync.contains_key(&pair)
     }
 
+    /// The peers of the pairs that are out of sync, each with the time of its return.
+    pub fn returned_peers(&self) -> impl Iterator<Item = (NodeId, Instant)> {
+        self.out_of_sync.iter().map(|(&(_, peer), &since)| (peer, since))
+    }
+
     /// The start time of the last exchange that left a pair in sync, or `None` if there was none since the
     /// node started.
     pub fn last_in_sync(&self, pair: Pair) -> Option<Instant> {
