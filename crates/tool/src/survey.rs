@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use stator_client::{ClusterOverview, Detail, MemberDocument, NodeReport};
+use stator_client::{ClusterOverview, Detail, MemberDocument, NodeReport, RegionDocument};
 use stator_status::survey::{ClusterReport, Survey};
 
 use crate::cluster::{Remote, Reply};
@@ -31,6 +31,12 @@ pub async fn query_reports_through(seed: &Remote) -> Reply<ClusterReport> {
     let known = std::mem::take(&mut overview.reports).into_iter().flatten().collect();
     let query = |node: Remote| async move { node.node_report(Detail::Partitions).await };
     Ok(complete(seed, overview, known, query, identify_report).await)
+}
+
+/// Whether no member of a region can be reached.
+pub(crate) fn is_away(region: &RegionDocument, members: &[MemberDocument]) -> bool {
+    let mut members = members.iter().filter(|member| region.contains(member));
+    members.clone().any(MemberDocument::is_down) && !members.any(MemberDocument::is_up)
 }
 
 fn identify_report(report: &NodeReport) -> (&str, &str) {

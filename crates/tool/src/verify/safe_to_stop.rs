@@ -8,11 +8,11 @@ use std::time::Duration;
 use serde::Serialize;
 use stator_client::human::counted;
 use stator_client::{ClientError, MemberDocument, NodeReport, PartitionDocument, RegionDocument};
-use stator_status::survey::{ClusterReport, Survey};
+use stator_status::survey::{ClusterReport, Survey, SurveyEntry};
 
 use super::{POLL_INTERVAL, node_reports, partition_reports};
 use crate::cluster::Remote;
-use crate::survey::query_reports_through;
+use crate::survey::{is_away, query_reports_through};
 use crate::text;
 
 /// The result of checking whether a node can be stopped.
@@ -46,6 +46,8 @@ pub enum Obstacle {
     },
     /// The node seems to be up, but its hints and partitions are unknown.
     NotQueried { cause: String },
+    /// The node's whole region is cut off or down. It may still serve its own clients.
+    RegionAway { region: String },
     /// Two other nodes have lost contact, but still count each other's copies.
     BrokenLink { nodes: [String; 2] },
     /// The endpoint has missed a ring change, which may have removed it.
@@ -78,6 +80,12 @@ impl fmt::Display for Obstacle {
             }
             Self::NotQueried { cause } => {
                 write!(f, "it is up, but can't be queried from here: {cause}")
+            }
+            Self::RegionAway { region } => {
+                write!(
+                    f,
+                    "region {region} can't be reached from here, and may need it: ask a node there"
+                )
             }
             Self::BrokenLink { nodes: [first, second] } => {
                 write!(f, "{first} and {second} can't reach each other")
@@ -168,6 +176,8 @@ pub fn obstacles(report: &ClusterReport, target: &MemberDocument) -> Vec<Obstacl
     let cause =
         target_node.and_then(|node| node.response.as_ref().err()).filter(|_| target.is_up());
     obstacles.extend(cause.map(|cause| Obstacle::NotQueried { cause: cause.clone() }));
+    let away = region.filter(|region| is_away(region, &survey.cluster.members));
+    obstacles.extend(away.map(|region| Obstacle::RegionAway { region: region.name.clone() }));
     let name_if_remaining = |id: &String| {
         let member = survey.cluster.members.iter().find(|member| member.id == *id)?;
         (member.is_up() && member.id != target.id).then(|| member.name.clone())
@@ -196,6 +206,9 @@ fn too_few_copies(
 ) -> Option<Obstacle> {
     // Strong keys that have lost their majority to another region's outage can't lose it again.
     let ignores_lost_majorities = region.is_none() && is_other_region_away(survey, target);
+    // A running member without a report may be the owner that completes a majority.
+    let is_unqueried = |node: &&SurveyEntry| node.member.is_up() && node.response.is_err();
+    let unqueried = survey.nodes.iter().filter(is_unqueried).count();
     let mut partitions = 0;
     let mut worst: Option<(usize, usize)> = None;
     let mut lagging: BTreeSet<&str> = BTreeSet::new();
@@ -216,7 +229,7 @@ fn too_few_copies(
         let needed = wanted.max(replicas.len()) / 2 + 1;
         let remaining =
             in_sync.iter().filter(|node| **node != target.name && is_counted(node)).count();
-        let has_majority_now = replicas.len() >= needed;
+        let has_majority_now = replicas.len() + unqueried >= needed;
         if remaining < needed && (has_majority_now || !ignores_lost_majorities) {
             partitions += 1;
             worst = Some(worst.map_or((remaining, needed), |worst| worst.min((remaining, needed))));
@@ -242,12 +255,11 @@ fn too_few_copies(
 
 /// Whether the target's region serves clients, while all members of another one are down.
 fn is_other_region_away(survey: &Survey, target: &MemberDocument) -> bool {
-    let is_away = |region: &RegionDocument| {
-        let mut members = survey.cluster.members.iter().filter(|member| region.contains(member));
-        members.clone().any(MemberDocument::is_down) && !members.any(MemberDocument::is_up)
-    };
     survey.regions.iter().any(|region| region.in_service && region.contains(target))
-        && survey.regions.iter().any(|region| !region.contains(target) && is_away(region))
+        && survey
+            .regions
+            .iter()
+            .any(|region| !region.contains(target) && is_away(region, &survey.cluster.members))
 }
 
 fn describe_downtime(member: &MemberDocument) -> String {

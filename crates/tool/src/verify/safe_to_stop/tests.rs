@@ -171,17 +171,29 @@ fn endpoint_with_stale_ring_approves_nothing() {
 #[test]
 fn region_that_is_away_blocks_only_a_stop_that_costs_a_majority() {
     // The other region is one node that is down, and stands for all its owners.
-    let messages = |all_owners: u64, local_copies: &[&str]| {
+    let messages = |all_owners: u64, local_copies: &[&str], has_witness: bool| {
         let replica = || Some(PartitionDocument { wanted: all_owners, ..replica(local_copies) });
         let mut survey = survey([replica(), replica(), replica()]);
         let far = serde_json::json!({ "name": "far", "id": "far", "state": "down" });
         survey.cluster.members.push(serde_json::from_value(far).expect("a member"));
+        if has_witness {
+            let witness = serde_json::json!({ "name": "witness", "id": "witness", "state": "up" });
+            let member = serde_json::from_value(witness).expect("a member");
+            let response = Err("its HTTP port is closed".to_owned());
+            survey.nodes.push(SurveyEntry { member, response });
+        }
         let region = |name, members| serde_json::json!({ "name": name, "members": members, "replicas": 3, "in_service": true, "is_local": false });
         let regions = serde_json::json!([region("eu", ALL), region("us", &["far"])]);
         survey.regions = serde_json::from_value(regions).expect("regions");
+        assert!(obstacle_messages(&survey, "far").concat().contains("ask a node there"));
         obstacle_messages(&survey, "n1").len()
     };
-    assert_eq!(messages(6, ALL), 0, "three of six are no majority anyway");
-    assert_eq!(messages(4, ALL), 1, "three of four are one");
-    assert_eq!(messages(6, &["n1", "n2"]), 1, "the region needs its own quorum");
+    assert_eq!(messages(6, ALL, false), 0, "three of six are no majority anyway");
+    assert_eq!(messages(4, ALL, false), 1, "three of four are one");
+    assert_eq!(messages(6, &["n1", "n2"], false), 1, "the region needs its own quorum");
+    assert_eq!(
+        messages(7, ALL, true),
+        1,
+        "a member that can't be queried may be the fourth of seven"
+    );
 }
