@@ -19,7 +19,7 @@ use crate::transport::{Call, Client, SERVER_TIMEOUT, problem};
 const CONTEXT: HeaderName = HeaderName::from_static("stator-context");
 const REPLICAS: HeaderName = HeaderName::from_static("stator-replicas");
 const VERSIONS: HeaderName = HeaderName::from_static("stator-versions");
-const TTL: HeaderName = HeaderName::from_static("stator-ttl");
+pub(crate) const TTL: HeaderName = HeaderName::from_static("stator-ttl");
 const META_PREFIX: &str = "stator-meta-";
 /// The maximum number of metadata entries. Any more would exceed a node's 16 KiB limit and could make
 /// `HeaderMap` panic.

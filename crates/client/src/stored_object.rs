@@ -17,6 +17,7 @@ use crate::error::ClientError;
 use crate::human;
 use crate::members::{MAX_PAGE_SIZE, page_query};
 use crate::object::{Context, NewObject, ObjectName, RequestOptions, Written, parse_context};
+use crate::object::{TTL, whole_seconds};
 use crate::outcome::Effect;
 use crate::path::{Query, direct_path, encode};
 use crate::problem::Problem;
@@ -108,15 +109,20 @@ impl StoredValue {
     /// Splits the value into the object to send and its expiry header.
     pub(crate) fn into_request(self) -> (NewObject, HeaderMap) {
         let Self { value, content_type, meta, expiry, .. } = self;
-        let (ttl, expires) = match expiry {
-            Expiry::OfBucket => (None, None),
-            Expiry::Never => (None, Some("never".to_owned())),
-            Expiry::After(ttl) => (Some(ttl), None),
-            Expiry::At(at) => (None, Some(human::rfc3339(at))),
+        let object = NewObject { value, content_type, meta: meta.into_iter().collect(), ttl: None };
+        (object, expiry.headers())
+    }
+}
+
+impl Expiry {
+    pub(crate) fn headers(self) -> HeaderMap {
+        let (name, text) = match self {
+            Self::OfBucket => return HeaderMap::new(),
+            Self::Never => (EXPIRES, "never".to_owned()),
+            Self::After(ttl) => (TTL, whole_seconds(ttl).to_string()),
+            Self::At(at) => (EXPIRES, human::rfc3339(at)),
         };
-        let object = NewObject { value, content_type, meta: meta.into_iter().collect(), ttl };
-        let expires = expires.and_then(|text| HeaderValue::try_from(text).ok());
-        (object, expires.map(|text| (EXPIRES, text)).into_iter().collect())
+        HeaderValue::try_from(text).into_iter().map(|text| (name.clone(), text)).collect()
     }
 }
 

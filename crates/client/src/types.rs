@@ -27,21 +27,24 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, Response, StatusCode};
-pub use stator_core::object::{Amount, Sketch};
 use stator_core::time::WallTime;
-pub use stator_core::types::{Document, Kind, Tally, TypeError, Update};
 use stator_core::types::{RETRY_WINDOW, parse_score};
 use uuid::Uuid;
 
+use crate::Expiry;
 use crate::error::ClientError;
 use crate::human;
-pub use crate::members::{MemberPage, MemberRank, ScorePage, ScoreQuery};
 use crate::members::{order, page_query, with_scores};
 use crate::outcome::Effect;
 use crate::path::{Query, direct_path};
 use crate::ring::RingClient;
 use crate::route::{DEFAULT_TIMEOUT, RetryPolicy, Route};
 use crate::transport::{Call, Client, SERVER_TIMEOUT, problem};
+
+pub use stator_core::object::{Amount, Sketch};
+pub use stator_core::types::{Document, Kind, Tally, TypeError, Update};
+
+pub use crate::members::{MemberPage, MemberRank, ScorePage, ScoreQuery};
 
 /// A typed object of any kind. [`Counter`], [`Set`], [`SortedSet`] and [`Map`] are more convenient wrappers.
 #[derive(Clone, Debug)]
@@ -149,6 +152,15 @@ impl TypedObject {
     /// only the updated members. If the response is lost, the update is retried on another node, unless it
     /// contains an increment that could be counted twice, or the key is strong and so changes atomically.
     pub async fn update(&self, update: &Update) -> Result<Option<Document>, ClientError> {
+        self.update_or_create(update, Expiry::OfBucket).await
+    }
+
+    /// Like [`Self::update`]. If the update creates the object, that gets this expiry.
+    pub async fn update_or_create(
+        &self,
+        update: &Update,
+        expiry: Expiry,
+    ) -> Result<Option<Document>, ClientError> {
         let retry = match update {
             Update::Tally(_) => RetryPolicy::Always,
             _ if has_increment(update) || self.path.starts_with("/v1/kv/strong.") => {
@@ -156,22 +168,24 @@ impl TypedObject {
             }
             _ => RetryPolicy::WithDeadline,
         };
-        self.send_update(update, retry).await
+        self.send_update(update, expiry, retry).await
     }
 
     /// Like [`Self::update`], but fails if the response is lost. A retry could undo another client's delete.
     pub async fn update_once(&self, update: &Update) -> Result<Option<Document>, ClientError> {
-        self.send_update(update, RetryPolicy::IfRefused).await
+        self.send_update(update, Expiry::OfBucket, RetryPolicy::IfRefused).await
     }
 
     async fn send_update(
         &self,
         update: &Update,
+        expiry: Expiry,
         retry: RetryPolicy,
     ) -> Result<Option<Document>, ClientError> {
         let mut call =
             Call::write(Method::POST, self.path.clone(), json::write_update(update).into());
         call.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        call.headers.extend(expiry.headers());
         let response = self.send(call, retry).await?;
         if !response.status().is_success() {
             return Err(problem(&response, Effect::Write));

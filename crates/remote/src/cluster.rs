@@ -12,9 +12,10 @@ use futures_util::{StreamExt, stream};
 use stator_client::types::Update;
 use stator_client::{
     BackupSettings, BucketDocument, BucketList, BucketSettings, ChangeEvent, ChangesQuery, Client,
-    ClusterOverview, Conditions, Context, Decided, Detail, Endpoint, KeysQuery, MemberDocument,
-    NodeReport, ObjectName, RepairsDocument, ReplicaDocument, RequestOptions, RescueRequest,
-    RescueResponse, RingClient, RingOptions, Since, StoredObject, StoredValue, Tokens,
+    ClusterOverview, Conditions, Context, Decided, Detail, Endpoint, Expiry, KeysQuery,
+    MemberDocument, NodeReport, ObjectName, RepairsDocument, ReplicaDocument, RequestOptions,
+    RescueRequest, RescueResponse, RingClient, RingOptions, Since, StoredObject, StoredValue,
+    Tokens,
 };
 use stator_core::protocol::copy::{Copied, CopyRequest};
 use stator_core::time::Instant;
@@ -218,6 +219,15 @@ impl Cluster for Http {
             Attempts::One => object.update_once(update).await.map(drop),
             Attempts::Several => object.update(update).await.map(drop),
         }
+    }
+
+    async fn update_or_create(
+        &self,
+        name: ObjectName<'_>,
+        update: &Update,
+        expiry: Expiry,
+    ) -> Reply<()> {
+        self.ring().typed(name.bucket, name.key).update_or_create(update, expiry).await.map(drop)
     }
 
     async fn expire(&self, name: ObjectName<'_>, at: Option<SystemTime>) -> Reply<()> {

@@ -15,9 +15,9 @@ use futures_util::stream::BoxStream;
 use stator_client::types::Update;
 use stator_client::{
     BackupSettings, BucketDocument, BucketList, BucketSettings, ChangeEvent, ClientError,
-    ClusterOverview, Conditions, Context, Decided, Detail, Endpoint, KeysQuery, MemberDocument,
-    NodeReport, ObjectName, RepairsDocument, ReplicaDocument, RescueRequest, RescueResponse, Since,
-    StoredObject, StoredValue, Tokens,
+    ClusterOverview, Conditions, Context, Decided, Detail, Endpoint, Expiry, KeysQuery,
+    MemberDocument, NodeReport, ObjectName, RepairsDocument, ReplicaDocument, RescueRequest,
+    RescueResponse, Since, StoredObject, StoredValue, Tokens,
 };
 use stator_core::protocol::copy::{Copied, CopyRequest};
 use stator_core::time::Instant;
@@ -93,6 +93,13 @@ pub trait Cluster: Host {
     ) -> Reply<Option<Context>>;
     async fn delete(&self, name: ObjectName<'_>, context: Option<&Context>) -> Reply<()>;
     async fn update(&self, name: ObjectName<'_>, update: &Update, attempts: Attempts) -> Reply<()>;
+    /// Sends an update several times, if need be. `expiry` applies only if it creates the object.
+    async fn update_or_create(
+        &self,
+        name: ObjectName<'_>,
+        update: &Update,
+        expiry: Expiry,
+    ) -> Reply<()>;
     async fn expire(&self, name: ObjectName<'_>, at: Option<SystemTime>) -> Reply<()>;
     /// Stores a strong key's value, or deletes it.
     async fn write_if(

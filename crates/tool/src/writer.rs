@@ -14,6 +14,7 @@ use bytes::Bytes;
 use stator_client::types::{Document, Kind, Update, json};
 use stator_client::{Context, Expiry, ObjectName, StoredObject, StoredValue, human};
 use stator_core::object::BucketName;
+use stator_core::object::Container;
 use tokio::sync::Mutex;
 
 use self::collection::{PART_BYTES, into_members, is_typed, split_into_parts};
@@ -188,6 +189,38 @@ impl Writer {
         Ok(())
     }
 
+    /// Writes a marked object where a read has found none. A set or map is built by insertions: a put would remove the
+    /// members that an application has inserted since the read.
+    pub(crate) async fn create(
+        &self,
+        name: ObjectName<'_>,
+        values: &[StoredValue],
+        context: Option<&Context>,
+    ) -> Reply<()> {
+        let Some((first, siblings)) = values.split_first() else { return Ok(()) };
+        let Some((container, members)) = members_of(name.bucket, first) else {
+            return self.replace(name, values, context, Marking::Marked).await;
+        };
+        let is_marked = members.len() > 1 || !siblings.is_empty();
+        let expiry = if is_marked { provisional_expiry(first) } else { first.expiry };
+        for update in
+            split_into_parts(container, members.iter()).into_iter().map(Update::with_members_of)
+        {
+            match self.cluster.retry(|| self.cluster.update_or_create(name, &update, expiry)).await
+            {
+                Err(_) if self.has_passed(expiry) => return Ok(()),
+                result => result?,
+            }
+        }
+        self.put_all(name, siblings, context).await?;
+        // An earlier collection under this key may have left its expiry.
+        if is_marked || context.is_some() { self.expire(name, first.expiry).await } else { Ok(()) }
+    }
+
+    fn has_passed(&self, expiry: Expiry) -> bool {
+        matches!(expiry, Expiry::At(at) if at <= self.cluster.now())
+    }
+
     pub(crate) async fn update(&self, name: ObjectName<'_>, updates: &[Update]) -> Reply<()> {
         for update in updates {
             self.cluster.retry(|| self.cluster.update(name, update, self.update_attempts)).await?;
@@ -221,25 +254,35 @@ impl Writer {
         context: Option<&Context>,
     ) -> Reply<Option<Context>> {
         match self.cluster.retry(|| self.cluster.put(name, value, context)).await {
-            Err(_) if matches!(value.expiry, Expiry::At(at) if at <= self.cluster.now()) => {
-                Ok(None)
-            }
+            Err(_) if self.has_passed(value.expiry) => Ok(None),
             result => result,
         }
     }
 }
 
 /// The parts of a set or map, or none if it counts as one write. Even a small one has several rows, so a mark must
-/// cover it. A strong key stores any collection as one value.
+/// cover it.
 fn parts_of(bucket: &[u8], value: &StoredValue, marking: Marking) -> Vec<Document> {
     let is_small = marking == Marking::Unmarked && value.value.len() <= PART_BYTES;
-    if is_small || !is_typed(value) || BucketName::is_strong_name(bucket) {
+    if is_small {
         return Vec::new();
     }
-    let Ok(document) = json::read(&value.value) else { return Vec::new() };
-    let Some(container) = document.kind().container() else { return Vec::new() };
-    let members = into_members(document);
-    if members.len() > 1 { split_into_parts(container, members.iter()) } else { Vec::new() }
+    let members = members_of(bucket, value).filter(|(_, members)| members.len() > 1);
+    members
+        .map(|(container, members)| split_into_parts(container, members.iter()))
+        .unwrap_or_default()
+}
+
+/// The members of a set or map that has a row for each. A strong key stores any collection as one value.
+fn members_of(
+    bucket: &[u8],
+    value: &StoredValue,
+) -> Option<(Container, BTreeMap<Bytes, Document>)> {
+    if !is_typed(value) || BucketName::is_strong_name(bucket) {
+        return None;
+    }
+    let document = json::read(&value.value).ok()?;
+    Some((document.kind().container()?, into_members(document)))
 }
 
 /// The expiry that marks the first value of an unfinished object. For typed values it is a constant, because

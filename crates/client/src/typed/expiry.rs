@@ -11,7 +11,7 @@ use crate::object::{
     Context, Fetched, NewObject, ObjectName, RequestOptions, Written, header_text,
 };
 use crate::outcome::Effect;
-use crate::stored_object::{Expiry, StoredValue};
+use crate::stored_object::Expiry;
 use crate::transport::Client;
 
 const EXPIRES: HeaderName = HeaderName::from_static("stator-expires");
@@ -54,7 +54,7 @@ impl Client {
         context: Option<&Context>,
         options: &RequestOptions,
     ) -> Result<Written, ClientError> {
-        let (_, headers) = StoredValue { expiry, ..StoredValue::default() }.into_request();
+        let headers = expiry.headers();
         Ok(self.put_with_headers(name, object, headers, context, options).await?.0)
     }
 }

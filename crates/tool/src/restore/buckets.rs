@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use stator_client::{BucketSettings, ClientError};
+use stator_client::{BucketSettings, ClientError, ClusterOverview, RegionDocument};
 use stator_core::lifecycle::Databases;
 use stator_core::object::BucketName;
 
@@ -17,6 +17,7 @@ use crate::cluster::Remote;
 use crate::cluster::is_unauthorized;
 use crate::failure::Failure;
 use crate::keys::{format_key, from_percent};
+use crate::survey::is_away;
 use crate::versions;
 
 /// How the cluster will differ from the backed-up one.
@@ -70,8 +71,16 @@ pub async fn prepare(
     let client = restore.writer.cluster();
     let defaults = Bucket::defaults(client).await?;
     // A user who may not see the regions gets the node's error instead.
+    let overview = client.overview().await.ok();
     let regions =
-        client.overview().await.map_or(u64::MAX, |overview| overview.regions.len().max(1) as u64);
+        overview.as_ref().map_or(u64::MAX, |overview| overview.regions.len().max(1) as u64);
+    for region in overview.iter().flat_map(regions_away) {
+        differences.warnings.push(format!(
+            "region {} can't be reached, so the restore doesn't see its latest writes: it may replace them, and \
+             deletes none. Unless that region is lost for good, restore once it is back",
+            region.name
+        ));
+    }
     let mut has_strong = false;
     for text in backup.buckets.iter().filter(|text| !text.is_empty()) {
         let saved: SavedBucket = serde_json::from_str(text)
@@ -120,6 +129,10 @@ pub async fn prepare(
         differences.warnings.extend(versions::raise_with_margin(client, max_version).await?);
     }
     Ok(differences)
+}
+
+fn regions_away(overview: &ClusterOverview) -> impl Iterator<Item = &RegionDocument> {
+    overview.regions.iter().filter(|region| is_away(region, &overview.cluster.members))
 }
 
 /// Creates a bucket that may have no objects. Returns a warning if that fails.

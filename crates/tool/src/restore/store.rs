@@ -191,6 +191,10 @@ impl Restore {
         if self.report_if_dry_run(Action::for_put(&existing), name) {
             return Ok(true);
         }
+        if existing.is_empty() {
+            self.writer.create(name, &values, context.as_ref()).await?;
+            return Ok(true);
+        }
         let (updates, siblings) =
             match existing.iter().find_map(|old| of_same_kind(old, &values[0])) {
                 Some((container, old, new)) if !self.overwrite => (
