@@ -13,6 +13,7 @@ use stator_client::human::counted;
 use stator_remote::remote;
 use stator_tool::bucket::Bucket;
 use stator_tool::owners::Owners;
+use stator_tool::repairs;
 
 use crate::cli::ExportArgs;
 use crate::commands::bucket::{incomplete_error, note_empty};
@@ -30,6 +31,7 @@ pub(super) async fn run(args: ExportArgs) -> CommandResult {
     note_file_like_target(&args);
     let started = Instant::now();
     let client = args.connection.client().await?;
+    repairs::wait_or_warn(&remote(&client), &Bar::new(None)).await;
     let owners = Arc::new(Owners::discover(&remote(&client)).await?);
     let defaults = Bucket::defaults(&remote(&client)).await?;
     let list = if args.all { Some(client.buckets().await?) } else { None };

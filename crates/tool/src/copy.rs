@@ -5,7 +5,6 @@
 
 mod decision;
 mod journal;
-mod repairs;
 mod session;
 mod target;
 mod tokens;
@@ -27,6 +26,7 @@ use crate::failure::Failure;
 use crate::import::Totals;
 use crate::keys::format_key;
 use crate::progress::Progress;
+use crate::repairs;
 
 const PASS_INTERVAL: Duration = Duration::from_millis(250);
 const LAG_REPORT_INTERVAL: Duration = Duration::from_secs(10);

@@ -9,6 +9,7 @@
 //!
 //! writer            writes whole objects, for a restore, an import or a copy
 //! bucket, drops     a bucket's properties; whether it was dropped meanwhile
+//! repairs           waits for the writes that lie in hints
 //! versions          keeps the versions of strong keys rising
 //! survey, owners    every member's report; their own copies of an object
 //! cluster           the way to a cluster
@@ -26,6 +27,7 @@ pub mod import;
 pub mod keys;
 pub mod owners;
 pub mod progress;
+pub mod repairs;
 pub mod rescue;
 pub mod restore;
 pub mod survey;

@@ -10,6 +10,7 @@ use stator_client::human::counted;
 use stator_core::quote::shell_word;
 use stator_remote::remote;
 use stator_tool::bucket::Bucket;
+use stator_tool::repairs;
 
 use crate::cli::{ExportArgs, Format};
 use crate::commands::bucket::{incomplete_error, note_empty};
@@ -33,6 +34,7 @@ pub(super) fn is_selected(args: &ExportArgs) -> bool {
 pub(super) async fn run(args: ExportArgs) -> CommandResult {
     let started = Instant::now();
     let client = args.connection.client().await?;
+    repairs::wait_or_warn(&remote(&client), &Bar::new(None)).await;
     let defaults = Bucket::defaults(&remote(&client)).await?;
     let list = if args.all { Some(client.buckets().await?) } else { None };
     let mut buckets = Vec::new();

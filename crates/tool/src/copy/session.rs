@@ -13,7 +13,6 @@ use stator_core::object::BucketName;
 
 use super::decision::Decision;
 use super::journal::{Entry, Hash, Header, Journal, JournalFile, hash};
-use super::repairs;
 use super::target::{KeyChange, Target};
 use super::tokens::TokenCopy;
 use crate::bucket::Bucket;
@@ -23,6 +22,7 @@ use crate::failure::Failure;
 use crate::import::{Buckets, Importer, StoreError, Totals, is_denied};
 use crate::keys::format_key;
 use crate::progress::Progress;
+use crate::repairs;
 use crate::writer::collection::{PART_BYTES, is_typed};
 
 /// The number of keys at which a batch is applied.

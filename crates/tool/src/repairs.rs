@@ -16,11 +16,12 @@ use crate::verify::wait_for_convergence;
 const TIMEOUT: Duration = Duration::from_mins(2);
 /// Long enough to detect that a member which doesn't respond is down.
 const UNKNOWN_TIMEOUT: Duration = Duration::from_secs(30);
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const SKIP_ADVICE: &str = "once `stator verify` succeeds, run the copy again with --skip-repairs";
 
 /// Returns once each running member has been seen without pending repairs.
-pub(super) async fn wait(client: &Remote, progress: &impl Progress) -> Result<(), Failure> {
+pub(crate) async fn wait(client: &Remote, progress: &impl Progress) -> Result<(), Failure> {
     let started = client.instant();
     let mut remaining = None;
     loop {
@@ -56,8 +57,19 @@ pub(super) async fn wait(client: &Remote, progress: &impl Progress) -> Result<()
     }
 }
 
+/// Waits before an export. That is of use even without some writes, so this only warns.
+pub async fn wait_or_warn(client: &Remote, progress: &impl Progress) {
+    let is_pending = match client.timeout(EXPORT_TIMEOUT, wait(client, progress)).await {
+        Some(result) => result.is_err(),
+        None => true,
+    };
+    if is_pending {
+        progress.warn("the export may lack writes that still lie in hints: once `stator verify` succeeds, run it again");
+    }
+}
+
 /// Waits until this region has the earlier writes of all others, since the feed covers only one region.
-pub(super) async fn wait_for_regions(
+pub(crate) async fn wait_for_regions(
     client: &Remote,
     progress: &impl Progress,
 ) -> Result<(), Failure> {
