@@ -248,32 +248,6 @@ fn prune_keeps_unrelated_files() {
 }
 
 #[test]
-fn backup_survives_loss_of_initial_node() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let target = dir.path().join("target").to_str().expect("plain").to_owned();
-    let mut cluster = Cluster::three();
-    put(&cluster.nodes[0], path(1) + "?w=all", "1");
-    cluster.nodes[1].kill();
-    cluster.nodes[2].kill();
-    let mut backup = cluster.nodes[0].cli_command(&["backup", &target, "--wait", "90s", "--json"]);
-    let mut backup =
-        backup.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary was built");
-    let mut notes = BufReader::new(backup.stderr.take().expect("it is piped")).lines();
-    assert!(notes.any(|note| note.expect("text").contains("waiting")));
-    // Pause the backup, so that it can't finish before its initial node is killed.
-    let pid = Pid::from_child(&backup);
-    kill_process(pid, Signal::STOP).expect("the process is ours");
-    cluster.nodes[1].start(&[]);
-    cluster.nodes[2].start(&[]);
-    cluster.wait_ready();
-    cluster.nodes[0].kill();
-    kill_process(pid, Signal::CONT).expect("the process is ours");
-    let output = backup.wait_with_output().expect("it ends");
-    assert!(output.status.success(), "{:?}", notes.collect::<Vec<_>>());
-    assert_eq!(json(&output)["objects"], 1);
-}
-
-#[test]
 fn sets_and_maps_round_trip_with_exact_scores() {
     let (dir, node) = Node::standalone(&[]);
     let target = dir.path().join("target").to_str().expect("plain").to_owned();

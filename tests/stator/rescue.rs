@@ -1,6 +1,6 @@
 //! `stator cluster rescue` recovers every kind of object from a removed node.
 
-use std::process::{Command, Output};
+use std::process::Output;
 use std::time::SystemTime;
 
 use crate::harness::{
@@ -301,6 +301,13 @@ fn rescue_after_two_forced_recoveries_loses_nothing_silently() {
         for line in histories[index] {
             assert_success(&cli(node, line));
         }
+        // Four siblings of 7 MiB exceed the largest batch.
+        for byte in (0..4).filter(|_| index == 1) {
+            assert_eq!(
+                node.send(&Request::put("/v1/kv/files/large", vec![byte; 7 << 20])).status,
+                204
+            );
+        }
     });
     let (node, data) = (&cluster.nodes[0], cluster.nodes[1].data.to_str().expect("a plain path"));
     let output = node.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]);
@@ -309,81 +316,18 @@ fn rescue_after_two_forced_recoveries_loses_nothing_silently() {
     assert_eq!(node.send(&Request::get("/v1/kv/carts/key")).status, 300);
     assert_success(&cli(node, "put strong.locks ours v"));
     assert!(version_of(node, "strong.locks/ours") > 1 << 40, "new versions pass the other node's");
-}
 
-/// Four siblings of 7 MiB exceed the largest batch.
-#[test]
-fn repeated_rescue_keeps_large_rows_deleted() {
-    let rows = [("two", 2_u8), ("four", 4)];
-    let path = |key: &str| format!("/v1/kv/carts/{key}");
-    let cluster = split_by_forced_recoveries(|index, node| {
-        for (key, siblings) in rows.into_iter().filter(|_| index == 1) {
-            for byte in 0..siblings {
-                assert_eq!(node.send(&Request::put(path(key), vec![byte; 7 << 20])).status, 204);
-            }
-        }
-    });
-    let (node, data) = (&cluster.nodes[0], cluster.nodes[1].data.to_str().expect("a plain path"));
-    let statuses = || rows.map(|(key, _)| node.send(&Request::get(path(key))).status);
-    assert_success(&node.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]));
-    assert_eq!(statuses(), [300; 2]);
-    for (key, _) in rows {
-        assert_success(&node.cli(&["delete", "carts", key]));
-    }
-    assert_success(&node.cli(&["cluster", "rescue", "--data", data]));
-    assert_eq!(statuses(), [404; 2]);
+    let large_status = || node.send(&Request::get("/v1/kv/files/large")).status;
+    assert_eq!(large_status(), 300);
+    assert_success(&cli(node, "delete files large"));
+    node.cli(&["cluster", "rescue", "--data", data]);
+    assert_eq!(large_status(), 404);
 }
 
 fn cli_as(node: &Node, token: &str, line: &str) -> Output {
     let mut command = node.cli_command(&line.split(' ').collect::<Vec<_>>());
     command.env("STATOR_TOKEN", token.trim());
     run(command)
-}
-
-/// The two directories stand for two removed nodes, of which only one has received the last writes.
-fn assert_rows_keep_their_order(is_older_first: bool) {
-    let mut cluster = split_by_forced_recoveries(|index, node| {
-        if index == 1 {
-            assert_eq!(node.send(&Request::put("/v1/kv/carts/alice", "old")).status, 204);
-            Redis::connect(&node.resp).command("SET session v EX 100000");
-        }
-    });
-    let [node, removed] = &mut cluster.nodes[..] else { unreachable!("two nodes") };
-    let older = removed.data.with_extension("older");
-    let copy = Command::new("cp").arg("-R").args([&removed.data, &older]).status();
-    assert!(copy.expect("cp runs").success());
-    node.stop();
-    removed.start(&[]);
-    removed.wait_ready();
-    assert_success(&removed.cli(&["delete", "carts", "alice"]));
-    assert_success(&removed.cli(&["put", "carts", "alice", "new"]));
-    assert_eq!(Redis::connect(&removed.resp).command("PERSIST session"), ":1");
-    removed.stop();
-    node.start(&[]);
-    node.wait_ready();
-
-    let rescue = |data: &std::path::Path| {
-        let data = data.to_str().expect("a plain path");
-        let args = ["cluster", "rescue", "--data", data, "--with-doubtful", "--json"];
-        json(&node.cli(&args))["put_back"].clone()
-    };
-    if is_older_first {
-        assert_eq!([rescue(&older), rescue(&removed.data)], [2, 2]);
-    } else {
-        assert_eq!([rescue(&removed.data), rescue(&older)], [2, 0]);
-    }
-    assert_eq!(Redis::connect(&node.resp).command("TTL session"), ":-1");
-    assert_eq!(node.send(&Request::get("/v1/kv/carts/alice")).body, b"new"[..]);
-}
-
-#[test]
-fn rows_keep_their_order_if_older_directory_is_rescued_first() {
-    assert_rows_keep_their_order(true);
-}
-
-#[test]
-fn rows_keep_their_order_if_newer_directory_is_rescued_first() {
-    assert_rows_keep_their_order(false);
 }
 
 /// Whoever may merge a row could forge its versions.

@@ -76,6 +76,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     report("feed", history.feed.clone());
     report("expiry", history.expiry.clone());
     report("ledger", history.ledger.clone());
+    report("tools", history.tools.clone());
     report("strong", history.strong.check());
     report("types", history.typed.iter().flat_map(ValueHistory::check).collect());
     report("commands", history.commands.iter().filter_map(CommandHistory::check).collect());

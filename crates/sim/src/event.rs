@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use stator_core::identity::NodeId;
 use stator_core::membership::MembershipMessage;
 use stator_core::membership::effect::SaveId;
 use stator_core::object::{ObjectKey, StrongState};
@@ -10,14 +11,13 @@ use stator_core::protocol::message::{AckStage, ReadResponse, ShardMessage};
 use stator_core::protocol::request::{
     ClientRequest, ClientResult, Operation, Response, StrongOutcome,
 };
+use stator_core::ring::StagedChange;
 use stator_core::strong::{PaxosRequest, PaxosResponse};
 use stator_core::time::Instant;
 
 use crate::faults::{FaultKind, name_of};
 use crate::network::Direction;
 use crate::payload::CallId;
-use stator_core::identity::NodeId;
-use stator_core::ring::StagedChange;
 
 /// One incarnation of a node. Events addressed to it never reach a later incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -105,6 +105,10 @@ pub enum Event {
     TaskTimeout(u64),
     /// The next step of a backup is due.
     BackupStep,
+    /// An episode of the operator's tools begins.
+    StartTool,
+    /// A tool's request, or the end of its sleep, is due.
+    ToolJob(u64),
     /// A change feed consumer takes its next step.
     Consume(usize),
     /// A node checks its connection to a peer.
@@ -225,6 +229,8 @@ impl fmt::Display for DisplayEvent<'_> {
             Event::WakeTask(wait) => write!(f, "the sleep {wait:x} ends"),
             Event::TaskTimeout(wait) => write!(f, "the wait for request {wait:x} ends"),
             Event::Consume(consumer) => write!(f, "consumer {consumer} continues"),
+            Event::StartTool => write!(f, "an episode of the tools begins"),
+            Event::ToolJob(number) => write!(f, "job {number} of the tools is due"),
             Event::BackupStep => write!(f, "a backup continues"),
         }
     }

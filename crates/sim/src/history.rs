@@ -16,22 +16,24 @@
 mod bits;
 mod read;
 
-use crate::network::Site;
-use crate::payload::CallId;
-use crate::redis::CommandHistory;
-use crate::strong::StrongHistory;
-use crate::types::ValueHistory;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-pub use bits::BitSet;
-pub use read::{Origin, ReadResult, Version, read_versions};
 use stator_core::identity::NodeId;
 use stator_core::object::{ConflictRule, ObjectKey};
 use stator_core::protocol::request::{Outcome, RequestError};
 use stator_core::quorum::QuorumMode;
 use stator_core::time::{Instant, Stamp};
 use stator_core::version::Dot;
+
+use crate::network::Site;
+use crate::payload::CallId;
+use crate::redis::CommandHistory;
+use crate::strong::StrongHistory;
+use crate::types::ValueHistory;
+
+pub use bits::BitSet;
+pub use read::{Origin, ReadResult, Version, read_versions};
 
 /// How a call ended, as far as the client knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -242,6 +244,8 @@ pub struct History {
     pub expiry: Vec<String>,
     /// Updates of shared collections that were lost or torn.
     pub ledger: Vec<String>,
+    /// Broken promises of the operator's tools.
+    pub tools: Vec<String>,
     /// The reasons why the replicas did not converge.
     pub unconverged: Vec<String>,
     /// The time from healing to convergence, or `None` if the replicas never converged.

@@ -50,7 +50,15 @@ pub struct Member {
     nodes: Vec<NodeId>,
 }
 
+pub fn http_address(index: usize) -> String {
+    format!("n{}:7411", index + 1)
+}
+
 impl Member {
+    pub const fn saved_facts(&self) -> &Facts {
+        &self.identity.facts
+    }
+
     /// Creates the membership state of a member or spare node, which starts out knowing the initial ring.
     pub fn new(me: NodeId, layout: &Layout) -> Self {
         let facts = Facts {
@@ -285,7 +293,11 @@ fn config(me: NodeId, index: usize, layout: &Layout) -> MembershipConfig {
         zone: format!("z{}", index % 3),
         region: layout.region_name(index),
         weight: Weight::DEFAULT,
-        addresses: Addresses { peer: format!("n{}", index + 1), ..Addresses::default() },
+        addresses: Addresses {
+            peer: format!("n{}", index + 1),
+            http: http_address(index),
+            ..Addresses::default()
+        },
         seeds: Vec::new(),
         bootstrap: None,
         heartbeat_interval: MembershipConfig::HEARTBEAT_INTERVAL,

@@ -146,6 +146,10 @@ fn ring_changes(stats: &RunStats) -> BTreeMap<&'static str, u64> {
         ("leaders_killed", stats.leaders_killed),
         ("sessions_checked", stats.sessions_checked),
         ("episodes_checked", stats.episodes_checked),
+        ("tools_killed", stats.tools_killed),
+        ("tools_failed", stats.tools_failed),
+        ("tool_runs_checked", stats.tool_runs_checked),
+        ("claims_checked", stats.claims_checked),
         ("upgraded", stats.nodes_upgraded),
         ("frames_to_old_nodes", stats.frames_to_old_nodes),
     ])

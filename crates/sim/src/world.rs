@@ -44,6 +44,7 @@ mod sessions;
 mod step;
 mod strong;
 mod tasks;
+mod tools;
 mod types;
 mod upgrade;
 mod users;
@@ -74,6 +75,7 @@ use stator_core::token::Partition;
 use stator_core::types::DEDUP_RETENTION;
 use strong::StrongClients;
 use tasks::Tasks;
+use tools::Tools;
 use types::TypedClients;
 use users::Users;
 
@@ -130,6 +132,9 @@ pub enum Life {
     /// Like elastic, with members on older releases that are upgraded one by one. The seed chooses the release and
     /// the clients
     Upgrade,
+    /// Like elastic, with backup, restore, import, copy, rescue, verify, the status and safe-to-stop as they are
+    /// shipped. They are killed and run again. Two seeds in seven have regions
+    Operators,
 }
 
 impl Life {
@@ -139,7 +144,7 @@ impl Life {
     }
 
     const fn has_regions(self, seed: u64) -> bool {
-        matches!((self, seed % 7), (Self::Regions, _) | (Self::All, 3 | 6))
+        matches!((self, seed % 7), (Self::Regions, _) | (Self::All | Self::Operators, 3 | 6))
     }
 
     /// Returns the base life that this life extends with its own clients.
@@ -160,6 +165,7 @@ impl Life {
     pub const fn has_fault(self, kind: FaultKind) -> bool {
         match self {
             Self::All | Self::Regions => true,
+            Self::Operators => !kind.damages_data(),
             _ if kind.needs_regions() => false,
             Self::Elastic | Self::Users | Self::Upgrade => !kind.damages_data(),
             Self::Swarm | Self::Service | Self::TwoLosses => !kind.needs_operators(),
@@ -283,6 +289,7 @@ pub struct World {
     ledger: Option<Ledger>,
     lifecycle: Option<LifecycleWorkload>,
     backups: Option<Backups>,
+    tools: Option<Tools>,
     consumers: Consumers,
     admin_log: rings::AdminLog,
     choices: choices::ChoiceLog,
@@ -338,6 +345,7 @@ pub fn run(config: RunConfig) -> RunOutput {
     world.check_choices();
     world.check_sessions();
     world.check_ledger();
+    world.check_tools();
     world.finish()
 }
 
@@ -358,6 +366,12 @@ impl World {
     fn new(config: RunConfig) -> Self {
         let mut rng = Rng::from_seed(config.seed).child("regions");
         let regions = config.life.has_regions(config.seed).then(|| RegionPlan::random(&mut rng));
+        // The tools' checker can't excuse the writes that a lost region takes along.
+        let may_lose_region = config.life != Life::Operators;
+        let regions = regions.map(|plan| RegionPlan {
+            is_destructible: plan.is_destructible && may_lose_region,
+            ..plan
+        });
         Self::with_regions(config, regions)
     }
 
@@ -383,6 +397,7 @@ impl World {
             .then(|| Users::new(rng.child("users")));
         let backups =
             config.life.includes(Life::Backups).then(|| Backups::new(rng.child("backups")));
+        let tools = (config.life == Life::Operators).then(|| Tools::new(rng.child("tools")));
         let lifecycle = includes(config.life, Life::Lifecycle)
             .then(|| LifecycleWorkload::new(rng.child("lifecycle")));
         let varies_limits = lifecycle.is_some();
@@ -491,6 +506,7 @@ impl World {
             users,
             lifecycle,
             backups,
+            tools,
             consumers,
             admin_log: rings::AdminLog::default(),
             moves: moves::Moves::default(),
@@ -561,6 +577,7 @@ impl World {
         self.schedule_user_change();
         self.start_lifecycle();
         self.start_backups();
+        self.start_tool();
         self.start_consumers();
         let recurring_faults: Vec<_> = self.faults.intervals().keys().copied().collect();
         for kind in recurring_faults {
@@ -570,7 +587,10 @@ impl World {
     }
 
     const fn has_typed_objects(&self) -> bool {
-        self.typed.is_enabled() || self.commands.is_enabled() || self.lifecycle.is_some()
+        self.typed.is_enabled()
+            || self.commands.is_enabled()
+            || self.lifecycle.is_some()
+            || self.tools.is_some()
     }
 
     /// Schedules an event `delay` from now.
@@ -587,6 +607,7 @@ impl World {
             }
             self.tracer.event(at, self.subject(&event), DisplayEvent(&event));
             self.handle_event(event);
+            self.poll_tools();
         }
         self.now = end;
     }
@@ -644,6 +665,8 @@ impl World {
             Event::Operate(action) => self.execute_action(action),
             Event::Consume(consumer) => self.consume(consumer),
             Event::BackupStep => self.step_backup(),
+            Event::StartTool => self.start_tool(),
+            Event::ToolJob(number) => self.run_tool_job(number),
         }
     }
 
@@ -671,6 +694,7 @@ impl World {
     /// Ends all faults, restarts all nodes and stops the clients.
     fn heal(&mut self) {
         self.healing = true;
+        self.tools.iter_mut().for_each(Tools::stop);
         self.armed_faults.clear();
         self.faults.disable();
         self.network.heal();

@@ -453,3 +453,14 @@ fn stamps_restart_after_a_clock_is_corrected_between_typed_writes() {
     let sweep = Sweep { seeds: 198..199, minutes: 1, nodes: None, life: Life::All };
     sweep.run(|report| assert_eq!(report.violations, []));
 }
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn tools_that_succeed_keep_their_promises() {
+    let mut checked = 0;
+    Sweep { seeds: 1..4, minutes: 2, nodes: None, life: Life::Operators }.run(|report| {
+        assert_eq!(report.violations, [], "seed {}", report.seed);
+        checked += report.ring_changes["tool_runs_checked"];
+    });
+    assert!(checked > 5, "{checked} runs were checked");
+}

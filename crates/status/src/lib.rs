@@ -6,6 +6,7 @@
 //! cluster, regions, bucket      the cluster as one node sees it
 //! fault_tolerance, availability the losses that it survives, and the requests that fail
 //! repairs                       the members whose hints and repairs are pending
+//! rescue                        the response to a removed node's row
 //! survey                        the reports of all members, and their health
 //! ```
 
@@ -18,4 +19,5 @@ pub mod member_state;
 pub mod node;
 pub mod regions;
 pub mod repairs;
+pub mod rescue;
 pub mod survey;

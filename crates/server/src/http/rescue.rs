@@ -2,17 +2,14 @@
 
 use axum::extract::Request;
 use axum::response::IntoResponse;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{Method, StatusCode};
-use stator_client::{RescueRequest, RescueResponse, RescueSource};
+use stator_client::{RescueRequest, RescueResponse};
 use stator_core::access::Permission;
-use stator_core::object::{ObjectKey, ObjectState};
-use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::query::Query;
-use stator_core::time::{Deadline, WallTime};
-use stator_db::{DoubtfulPolicy, MAX_REQUEST_BYTES, RescueOutcome, RescuedRow, RowSource};
+use stator_core::time::Deadline;
+use stator_db::MAX_REQUEST_BYTES;
+use stator_status::rescue;
 
 use crate::http::api_state::SharedApi;
 use crate::http::path::Target;
@@ -28,15 +25,6 @@ const MAX_RESERVED_BYTES: usize = MAX_REQUEST_BYTES / 2;
 /// The largest row in base64, with room for its name.
 const MAX_BODY_BYTES: usize = RescueRequest::MAX_ROW_BYTES / 3 * 4 + (1 << 20);
 
-struct ParsedRequest {
-    key: ObjectKey,
-    row: RescuedRow,
-    policy: DoubtfulPolicy,
-    /// Earlier releases send no source, and can't parse the newer responses.
-    has_source: bool,
-    check_delete: bool,
-}
-
 /// `POST /v1/cluster/rescue`.
 pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
     if request.method() != Method::POST {
@@ -48,38 +36,21 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
         body::read_up_to(&api, &parts.headers, &mut content, MAX_BODY_BYTES).await?;
     let memory = (MEMORY_PER_BYTE * bytes.len()).min(MAX_RESERVED_BYTES);
     api.budget().reserve(memory).await.map_err(Problem::from_write)?;
-    let ParsedRequest { key, row, policy, has_source, check_delete } =
-        parse(bytes).map_err(|cause| {
-            let detail = format!("the body is not a row from `stator cluster rescue`: {cause}");
-            Problem::new(kind::BODY_MALFORMED, detail)
-        })?;
-    // The command sends an empty row to find a node that accepts its requests.
-    if row.state.is_unwritten() {
+    let row = parse(bytes).map_err(|cause| {
+        let detail = format!("the body is not a row from `stator cluster rescue`: {cause}");
+        Problem::new(kind::BODY_MALFORMED, detail)
+    })?;
+    if row.is_probe() {
         return Ok(json::response(StatusCode::OK, &RescueResponse::Known));
     }
     // A merge alone would need only `read`. A dropped row needs nothing, since it isn't merged.
-    if !api.backend.view().lifecycles.is_dropped(&key) {
-        api.authorize(&[Permission::Read, Permission::Write], &key)?;
+    if !api.backend.view().lifecycles.is_dropped(&row.key) {
+        api.authorize(&[Permission::Read, Permission::Write], &row.key)?;
     }
     let db = api.db(DbOptions { timeout: Some(Deadline::MAX_TIMEOUT), ..DbOptions::default() });
-    let result = if check_delete {
-        db.check_delete(&key, &row.state).await
-    } else {
-        db.rescue(&key, &row, policy).await
-    };
-    let response = match result.map_err(Problem::from_write)? {
-        RescueOutcome::Superseded if has_source => RescueResponse::Superseded,
-        RescueOutcome::DeleteIgnored if has_source => RescueResponse::DeleteIgnored,
-        RescueOutcome::Known | RescueOutcome::Superseded | RescueOutcome::DeleteIgnored => {
-            RescueResponse::Known
-        }
-        RescueOutcome::Doubtful => RescueResponse::Doubtful,
-        RescueOutcome::MayBeCounted => RescueResponse::MayBeCounted,
-        RescueOutcome::Merged => RescueResponse::Merged,
-        RescueOutcome::Conflict(conflict) => {
-            return Err(Problem::new(kind::RESCUE_CONFLICT, conflict.to_string()));
-        }
-    };
+    let response = row.execute(&db).await.map_err(Problem::from_write)?;
+    let response =
+        response.map_err(|conflict| Problem::new(kind::RESCUE_CONFLICT, conflict.to_string()))?;
     Ok(json::response(StatusCode::OK, &response))
 }
 
@@ -98,38 +69,8 @@ pub(super) async fn pause_collection(api: SharedApi, request: Request) -> Handle
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-fn parse(body: Bytes) -> Result<ParsedRequest, Box<dyn std::error::Error>> {
+fn parse(body: Bytes) -> Result<rescue::Request, Box<dyn std::error::Error>> {
     let request: RescueRequest = serde_json::from_slice(&body)?;
     drop(body);
-    let decode = |text: &str| STANDARD.decode(text).map(Bytes::from);
-    let key = ObjectKey::from_encoded_parts(decode(&request.name[0])?, decode(&request.name[1])?)?;
-    let state = ObjectState::decode(&decode(&request.state)?)?;
-    if key.bucket().is_strong() && (key.is_member() || !state.entries().is_empty()) {
-        return Err("a strong key has no typed rows".into());
-    }
-    let row = RescuedRow {
-        state,
-        round: CollectRound(request.round),
-        removals: request.removals,
-        source: match request.source {
-            None | Some(RescueSource::Member) => RowSource::Member,
-            Some(RescueSource::Diverged) => RowSource::Diverged,
-            Some(RescueSource::Foreign) => RowSource::Foreign,
-            Some(_) => return Err("its source is unknown".into()),
-        },
-        fence: request.fence,
-        cluster_round: request.cluster_round.map(CollectRound),
-        head_expires_at: request.head_expires_at.map(WallTime::from_millis),
-        is_empty: request.is_empty,
-        is_replaced: request.is_replaced,
-        has_ignored_removal: request.has_ignored_removal,
-    };
-    let policy = if request.with_doubtful { DoubtfulPolicy::Merge } else { DoubtfulPolicy::Skip };
-    Ok(ParsedRequest {
-        key,
-        row,
-        policy,
-        has_source: request.source.is_some(),
-        check_delete: request.check_delete,
-    })
+    rescue::Request::parse(&request)
 }

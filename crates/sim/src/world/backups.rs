@@ -177,7 +177,7 @@ impl World {
             .collect()
     }
 
-    fn is_responsive(&self, index: usize) -> bool {
+    pub(super) fn is_responsive(&self, index: usize) -> bool {
         let node = &self.nodes[index];
         node.is_up() && node.paused_until.is_none_or(|until| until <= self.now)
     }

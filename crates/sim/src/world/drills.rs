@@ -28,6 +28,7 @@ mod renewals;
 mod rescue;
 mod shared_collections;
 mod slow_replica;
+mod tools;
 mod upgrade;
 
 use std::cell::Cell;

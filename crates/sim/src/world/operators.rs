@@ -87,6 +87,12 @@ pub struct RunStats {
     pub sessions_checked: u64,
     /// Shared collections whose ledger was checked.
     pub episodes_checked: u64,
+    /// Runs of the operator's tools, by their end.
+    pub tools_killed: u64,
+    pub tools_failed: u64,
+    pub tool_runs_checked: u64,
+    /// Successes of `verify`, the status and `safe-to-stop` that were held against the disks.
+    pub claims_checked: u64,
     pub nodes_upgraded: u64,
     /// Shard messages that were checked for compatibility with a receiver on an older release.
     pub frames_to_old_nodes: u64,
@@ -206,10 +212,15 @@ impl World {
     /// Permanently destroys a random member and its data.
     fn kill_member(&mut self, members: &[usize]) -> bool {
         let victim = *self.rng.pick(members);
+        self.may_kill(victim, members) && self.kill(victim)
+    }
+
+    pub(super) fn may_kill(&mut self, victim: usize, members: &[usize]) -> bool {
         let min_members = if self.layout.has_regions { 2 } else { MIN_MEMBERS };
-        if self.neighbors(victim, members).count() <= min_members || !self.may_destroy(victim) {
-            return false;
-        }
+        self.neighbors(victim, members).count() > min_members && self.may_destroy(victim)
+    }
+
+    pub(super) fn kill(&mut self, victim: usize) -> bool {
         self.nodes[victim].is_absent = true;
         self.destroy_node(victim);
         let node = self.layout.nodes[victim];
@@ -301,6 +312,9 @@ impl World {
     pub(super) fn on_admin_response(&mut self, id: AdminId, reply: AdminResult) {
         self.record_drop(id, &reply);
         self.record_choice(id, &reply);
+        if let Some(tools) = &mut self.tools {
+            tools.on_admin_response(id, &reply);
+        }
         match &reply {
             Ok(AdminResponse::Committed(_)) => self.stats.committed += 1,
             Ok(AdminResponse::DeclaredDead { names }) => {

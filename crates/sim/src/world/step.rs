@@ -267,6 +267,9 @@ impl World {
                 self.step_membership(process.node, MembershipInput::ShardMoved { shard, progress });
             }
             Effect::RolledBack { .. } => self.on_rollback_detected(process.node),
+            Effect::QueryResponse { id, response } if let Some(tools) = &mut self.tools => {
+                tools.on_query_response(id, response);
+            }
             Effect::QueryResponse { response: QueryResponse::Copy(response), .. } => {
                 self.on_copy_response(*response);
             }

@@ -17,7 +17,7 @@ use super::{Drill, add, in_field, key, run_drill};
 use crate::inspect::durable_object;
 use crate::world::World;
 
-fn with_one_replica(db: Db<'_>) -> Db<'_> {
+pub(super) fn with_one_replica(db: Db<'_>) -> Db<'_> {
     let one = Some(Level::One);
     db.with_quorum(QuorumSettings { r: one, w: one, ..QuorumSettings::default() })
 }
@@ -29,7 +29,12 @@ fn stored_row(drill: &Drill, node: usize, key: &ObjectKey) -> RescuedRow {
 }
 
 /// Replaces a value on a node that is cut off, and returns its row.
-fn write_alone(drill: &mut Drill, node: usize, key: &ObjectKey, text: &'static str) -> RescuedRow {
+pub(super) fn write_alone(
+    drill: &mut Drill,
+    node: usize,
+    key: &ObjectKey,
+    text: &'static str,
+) -> RescuedRow {
     let target = key.clone();
     let result = drill.call(node, async move |db| {
         let db = with_one_replica(db);

@@ -1,0 +1,175 @@
+//! The operator's tools as they are shipped, in situations that take real processes minutes to reach.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use stator_client::{Detail, HealthState};
+use stator_core::ring::StagedChange;
+use stator_core::types::{Document, Kind, Update};
+use stator_db::Expiry;
+use stator_tool::backup::format::Backup;
+use stator_tool::backup::{Archive, BackupJob, save};
+use stator_tool::restore::{self, Restore, Selector, Totals};
+use stator_tool::survey::query_reports;
+use stator_tool::writer::Writer;
+use stator_tool::{failure::Failure, rescue};
+
+use super::regions::run_regions;
+use super::rescue::{with_one_replica, write_alone};
+use super::{Drill, key, run_drill};
+use crate::world::tools::desk::Silent;
+
+type Running<T> = Rc<RefCell<Option<T>>>;
+
+fn finish<T>(drill: &mut Drill, command: &Running<T>) -> T {
+    drill.wait_until(|_| command.borrow().is_some());
+    command.take().expect("it has ended")
+}
+
+fn start_backup(drill: &mut Drill, archive: &Arc<dyn Archive>) -> Running<Result<Backup, Failure>> {
+    let job =
+        BackupJob::new(drill.world.remote(0), Arc::clone(archive), Duration::from_secs(90), |_| ());
+    drill.world.start_command(async move { Ok(save(&job, |_, _| ()).await?.0) })
+}
+
+fn insertion(member: &'static str) -> Update {
+    Update::Members([(member.into(), true)].into())
+}
+
+#[test]
+fn backup_survives_loss_of_initial_node() {
+    run_drill(3, 1, |drill| {
+        drill.set(0, &key("default", "cart"), "milk", Expiry::Never);
+        drill.wait(1);
+        drill.kill(&[1, 2]);
+        let archive = drill.world.empty_archive();
+        let backup = start_backup(drill, &archive);
+        drill.wait(30);
+        assert!(backup.borrow().is_none(), "one copy is too few");
+        drill.kill(&[0]);
+        drill.start(&[1, 2]);
+        let backup = finish(drill, &backup).expect("two copies are enough");
+        assert_eq!(backup.contents().map(|contents| contents.objects()), Some(1));
+    });
+}
+
+/// The insertion comes later in each round, so that some fall between the restore's read and its write.
+#[test]
+fn restore_keeps_member_inserted_meanwhile() {
+    run_drill(3, 1, |drill| {
+        drill.update(0, &key("default", "cart"), insertion("old"), Expiry::Never);
+        let archive = drill.world.empty_archive();
+        let backup = start_backup(drill, &archive);
+        let backup = finish(drill, &backup).expect("the cluster is healthy");
+        let mut merged = 0;
+        for millis in 0..40 {
+            let bucket = format!("restored-{millis}").leak();
+            let restore = Arc::new(Restore {
+                writer: Writer::new(drill.world.remote(0)),
+                overwrite: false,
+                deletes: false,
+                jobs: 1,
+                bucket_renames: [("default".into(), bucket.to_owned().into())].into(),
+                dry_run: None,
+            });
+            let archive = Arc::clone(&archive);
+            let backup = backup.clone();
+            let command = drill.world.start_command(async move {
+                let selectors = [Selector::parse("default".as_ref())];
+                let mut totals = Totals::default();
+                restore::run(
+                    &*archive,
+                    &backup,
+                    &selectors,
+                    &restore,
+                    &mut totals,
+                    &mut Vec::new(),
+                    |_| Silent,
+                )
+                .await
+            });
+            drill.advance(Duration::from_millis(millis));
+            let cart = key(bucket, "cart");
+            drill.update(1, &cart, insertion("new"), Expiry::Never);
+            finish(drill, &command).expect("the cluster is healthy");
+            let cart = drill.call(2, async move |db| db.document(&cart, Kind::Set).await);
+            let Ok(Some(Document::Set(members))) = cart else { panic!("{cart:?} is no set") };
+            assert!(members.contains(&b"new"[..]), "after {millis} ms: {members:?}");
+            merged += usize::from(members.len() == 2);
+        }
+        assert!(
+            (1..40).contains(&merged),
+            "the insertions must span the restore, but {merged} followed it"
+        );
+    });
+}
+
+/// The two directories stand for two removed nodes, of which only one has received the last writes.
+#[test]
+fn rescued_rows_keep_their_order() {
+    for (order, put_back) in [([0, 1], [2, 2]), ([1, 0], [2, 0])] {
+        run_drill(4, 1, |drill| {
+            let cart = key("default", "cart");
+            let session = key("redis.0", "session");
+            let nodes = drill.nodes_for(&cart);
+            drill.split(&nodes[..1], 60);
+            drill.wait(10);
+            let expiries = [Expiry::At(drill.in_seconds(300)), Expiry::Never];
+            let directories = [("old", expiries[0]), ("new", expiries[1])].map(|(text, expiry)| {
+                write_alone(drill, nodes[0], &cart, text);
+                let session = session.clone();
+                let set = drill.call(nodes[0], async move |db| {
+                    with_one_replica(db).set(session, "v".into(), expiry).await
+                });
+                set.expect("one replica is enough");
+                drill.wait(1);
+                drill.world.remains_of(nodes[0]).expect("it is a member")
+            });
+            drill.kill(&nodes[..1]);
+            drill.wait(40);
+            drill.commit(nodes[1], Some(nodes[0]), StagedChange::RemoveDead);
+            drill.wait(40);
+            let counts = order.map(|index| {
+                let mut rows = directories[index].rows();
+                let cluster = drill.world.remote(nodes[1]);
+                let command = drill.world.start_command(async move {
+                    rescue::run(&cluster, "lost", &mut rows, true, &|_| ()).await
+                });
+                finish(drill, &command)
+                    .map(|rescued| rescued.totals.put_back)
+                    .expect("the node was removed")
+            });
+            assert_eq!(counts, put_back);
+            drill.wait(300);
+            assert_eq!(drill.get(nodes[1], &cart).as_deref(), Ok("new"));
+            assert_eq!(drill.get(nodes[1], &session).as_deref(), Ok("v"));
+        });
+    }
+}
+
+#[test]
+fn region_that_lacks_a_strong_write_lags() {
+    run_regions(&[3, 3, 3], |drill| {
+        let status = |drill: &mut Drill| {
+            let cluster = drill.world.remote(0);
+            let command = drill
+                .world
+                .start_command(async move { query_reports(&cluster, Detail::Sums).await });
+            let report = finish(drill, &command).expect("the node runs");
+            let lag = report.regions.iter().filter_map(|region| report.lag_of(region)).max();
+            (report.health(None, None).state, lag.expect("there are other regions"))
+        };
+        let lock = key("strong.locks", "lock");
+        drill.set(0, &lock, "first", Expiry::Never);
+        drill.wait(30);
+        assert_eq!(status(drill), (HealthState::Healthy, Duration::ZERO));
+        drill.split(&[6, 7, 8], 20);
+        drill.set(0, &lock, "second", Expiry::Never);
+        drill.wait(10);
+        assert!(status(drill).1 >= Duration::from_secs(10));
+        drill.wait(90);
+        assert_eq!(status(drill), (HealthState::Healthy, Duration::ZERO));
+    });
+}
