@@ -119,9 +119,12 @@ async fn require_all_members(client: &Client) -> Result<(), Failure> {
             ))
             .with_advice("start it or remove it, and repeat the restore"));
         }
+        // An older node reports no silence at all. A newer one omits it for a member that it has never heard.
+        let is_older = members.iter().all(|member| member.silent_ms.is_none());
         let is_in_contact = |member: &MemberDocument| {
+            let silence = member.silent_ms.map(Duration::from_millis);
             member.phi < MemberDocument::SILENT_PHI
-                && member.silent_ms.is_none_or(|silence| Duration::from_millis(silence) <= elapsed)
+                && silence.map_or(is_older, |silence| silence <= elapsed)
         };
         if members.iter().filter(|member| member.is_up() || member.is_leaving()).all(is_in_contact)
         {
