@@ -29,7 +29,7 @@ pub(super) fn node() -> PathItems {
         "counting_hints": false, "misplaced_hints": false, "replicas": 1, "trees_building": 0, "not_counting": 0,
         "set_aside": 0, "compared_within_seconds": 812, "comparisons_outstanding": 0,
         "scrubbed_within_seconds": 3600, "under_replicated": [], "disk_reserved": false, "unencrypted": [],
-        "disk_stalled": false, "clock_offset_ms": 0, "lagging_clocks": [], "silent_peers": [], "lost_partitions": [],
+        "disk_stalled": false, "clock_offset_ms": 0, "lagging_clocks": [], "silent_peers": [], "region_lags_ms": {}, "lost_partitions": [],
         "lost_choices": [], "refuses_expired_keys": false, "refuses_expired_strong_keys": false,
         "data_format": 3, "newest_data_format": 3, "last_backup_unix_ms": null,
         "disk": { "free_bytes": 80_000_000_000_u64, "size_bytes": 100_000_000_000_u64, "reserve_bytes": 1_073_741_824 },
