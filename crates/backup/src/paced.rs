@@ -135,10 +135,10 @@ mod tests {
     #[test]
     fn write_respects_rate() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (rate, started_at) =
-            (WriteRate::for_arrivals(8_000_000, Duration::from_secs(2)), Instant::now());
-        write_file(dir.path(), &dir.path().join("a"), &vec![1; 26 * CHUNK_BYTES], rate)
-            .expect("writable");
+        let rate = WriteRate::for_arrivals(8_000_000, Duration::from_secs(2));
+        let bytes = vec![1; 3_200_000_usize.next_multiple_of(CHUNK_BYTES)];
+        let started_at = Instant::now();
+        write_file(dir.path(), &dir.path().join("a"), &bytes, rate).expect("writable");
         assert!(started_at.elapsed() >= Duration::from_millis(399));
     }
 }
