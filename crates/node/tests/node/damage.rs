@@ -91,7 +91,7 @@ async fn damaged_block_stops_node_until_loss_is_accepted() {
 
     let node = start_ready(config(dir.path())).await;
     let reason = timeout(FAILURE_TIMEOUT, node.failed()).await.expect("even an idle node stops");
-    assert!(reason.contains("part of the store can't be read"), "{reason}");
+    assert!(reason.contains(".table is damaged"), "{reason}");
     assert!(reason.contains("start the node again"), "{reason}");
     node.stop().await;
 

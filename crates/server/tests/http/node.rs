@@ -111,6 +111,7 @@ async fn node_reports_hints_and_replica_status() {
     expected["data_format"] = json!(1);
     expected["newest_data_format"] = json!(3);
     expected["last_backup_unix_ms"] = json!(null);
+    expected["region_lags_ms"] = json!({});
     assert_eq!(document, expected);
 }
 

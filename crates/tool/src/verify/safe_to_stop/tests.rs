@@ -178,7 +178,8 @@ fn region_that_is_away_blocks_only_a_stop_that_costs_a_majority() {
         survey.cluster.members.push(serde_json::from_value(far).expect("a member"));
         if has_witness {
             let witness = serde_json::json!({ "name": "witness", "id": "witness", "state": "up" });
-            let member = serde_json::from_value(witness).expect("a member");
+            let member: MemberDocument = serde_json::from_value(witness).expect("a member");
+            survey.cluster.members.insert(survey.nodes.len(), member.clone());
             let response = Err("its HTTP port is closed".to_owned());
             survey.nodes.push(SurveyEntry { member, response });
         }
