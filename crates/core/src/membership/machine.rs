@@ -119,7 +119,7 @@ pub struct BootstrapConfig {
     pub partitions: PartitionCount,
     /// How many replicas each partition gets if there are enough nodes.
     pub replicas: u8,
-    /// See [`Ring::strong_databases`].
+    /// See [`crate::ring::Ring::strong_databases`].
     pub strong_databases: bool,
 }
 
