@@ -320,7 +320,9 @@ fn rescue_after_two_forced_recoveries_loses_nothing_silently() {
     let large_status = || node.send(&Request::get("/v1/kv/files/large")).status;
     assert_eq!(large_status(), 300);
     assert_success(&cli(node, "delete files large"));
-    node.cli(&["cluster", "rescue", "--data", data]);
+    let repeat = node.cli(&["cluster", "rescue", "--data", data]);
+    let report = String::from_utf8_lossy(&repeat.stderr);
+    assert!(report.contains("missed a drop") && !report.contains("files/large"), "{report}");
     assert_eq!(large_status(), 404);
 }
 

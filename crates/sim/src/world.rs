@@ -366,7 +366,7 @@ impl World {
     fn new(config: RunConfig) -> Self {
         let mut rng = Rng::from_seed(config.seed).child("regions");
         let regions = config.life.has_regions(config.seed).then(|| RegionPlan::random(&mut rng));
-        // The tools' checker can't excuse the writes that a lost region takes along.
+        // A lost region destroys acknowledged writes, and the tools' checker would report them.
         let may_lose_region = config.life != Life::Operators;
         let regions = regions.map(|plan| RegionPlan {
             is_destructible: plan.is_destructible && may_lose_region,

@@ -88,7 +88,7 @@ const FORWARDED_PUT: Bounds = Bounds {
     messages: &[("acknowledged", 2), ("forward", 1), ("forward answered", 1), ("write", 2)],
     // Forwarding sends a third copy of the value. Minting rotates among the replicas, so a state may have two
     // actors. The deadline, expressed on the replica's clock, takes 9 bytes (safety rule 2), and so does the
-    // coordinator's clock.
+    // forwarding shard's last stamp, which keeps a connection's writes in order.
     max_message_bytes: 3 * VALUE_SIZE + 500,
     max_written_bytes: 3 * (VALUE_SIZE + 76),
     // The deadlines of the coordinator and the replica, plus a fallback timer, since the fourth node can
