@@ -67,10 +67,14 @@ impl ClusterReport {
             .with_losses(self.responses())
     }
 
-    /// The age of the oldest write that a region may lack, or `None` if no node of another region reports that.
+    /// The age of the oldest write that a region may lack, or `None` if no node of another region knows that.
     pub fn lag_of(&self, region: &RegionDocument) -> Option<Duration> {
         let lags = self.responses().filter_map(|report| report.region_lags_ms.get(&region.name));
-        lags.max().copied().map(Duration::from_millis)
+        let lag = Duration::from_millis(*lags.max()?);
+        // A node that has restarted during a cut has forgotten its backlog.
+        let is_reachable =
+            self.cluster.members.iter().any(|member| region.contains(member) && !member.is_down());
+        (is_reachable || !lag.is_zero()).then_some(lag)
     }
 }
 
