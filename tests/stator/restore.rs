@@ -3,6 +3,10 @@
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use stator_client::types::{Document, Update};
+use stator_client::{Client, ObjectName, StoredValue};
+use stator_remote::remote;
+use stator_tool::cluster::{Attempts, Horizon};
 use tempfile::TempDir;
 
 use crate::harness::{Node, Redis, Request, assert_success, json, wait_until};
@@ -220,4 +224,33 @@ fn tombstone_in_other_database_does_not_spare_newer_key() {
     }
     assert_success(&other.cli(&["restore", &target, "strong.redis.0", "--delete"]));
     assert_eq!(redis.command("MGET live deleted strong"), "[new, nil, v]");
+}
+
+#[tokio::test]
+async fn writes_of_a_restore_yield_to_those_of_clients() {
+    let (_dir, node) = Node::standalone(&[]);
+    let mut redis = Redis::connect(&node.resp);
+    for command in ["SET plain new", "HSET hash field new", "EXPIRE hash 50000"] {
+        redis.command(command);
+    }
+    let client = Client::new(node.http.parse().expect("an address is an endpoint"));
+    let cluster = remote(&client);
+    let cluster = cluster.yielding(Horizon::new(&*cluster, Duration::from_hours(1)));
+    let name = |key: &'static str| ObjectName { bucket: b"redis.0", key: key.as_bytes() };
+
+    let old = StoredValue { value: "old".into(), ..StoredValue::default() };
+    cluster.put(name("plain"), &old, None).await.expect("the put succeeds");
+    let field =
+        |name: &'static str| (name.into(), Some(Update::Set(Document::Register("old".into()))));
+    let update = Update::Fields(["field", "other"].map(field).into());
+    cluster.update(name("hash"), &update, Attempts::One).await.expect("the update succeeds");
+    cluster.expire(name("hash"), None).await.expect("the renewal succeeds");
+
+    let value = |path| node.send(&Request::get(path)).body;
+    assert_eq!(value("/v1/kv/redis.0/plain"), &b"new"[..]);
+    assert_eq!(value("/v1/kv/redis.0/hash"), &br#"{"field":"new","other":"old"}"#[..]);
+    assert_ne!(redis.command("TTL hash"), ":-1");
+    let invalid =
+        node.send(&Request::put("/v1/kv/redis.0/plain", "old").header("Stator-Yield", "soon"));
+    assert_eq!(invalid.status, 400);
 }

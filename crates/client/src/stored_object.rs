@@ -260,6 +260,24 @@ impl Client {
         let options = RequestOptions::default();
         Ok(self.put_with_headers(name, object, extra_headers, context, &options).await?.0)
     }
+
+    /// Like [`Self::store`], but loses to the other writes of the last `period`. Older nodes ignore that.
+    pub async fn store_yielding(
+        &self,
+        name: ObjectName<'_>,
+        value: StoredValue,
+        context: Option<&Context>,
+        period: Duration,
+    ) -> Result<Written, ClientError> {
+        let (object, mut extra_headers) = value.into_request();
+        extra_headers.extend([yield_header(period)]);
+        let options = RequestOptions::default();
+        Ok(self.put_with_headers(name, object, extra_headers, context, &options).await?.0)
+    }
+}
+
+pub(crate) fn yield_header(period: Duration) -> (HeaderName, HeaderValue) {
+    (HeaderName::from_static("stator-yield"), whole_seconds(period).into())
 }
 
 /// Builds a collection's object from its members and its first page's headers.

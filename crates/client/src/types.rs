@@ -39,6 +39,7 @@ use crate::outcome::Effect;
 use crate::path::{Query, direct_path};
 use crate::ring::RingClient;
 use crate::route::{DEFAULT_TIMEOUT, RetryPolicy, Route};
+use crate::stored_object::yield_header;
 use crate::transport::{Call, Client, SERVER_TIMEOUT, problem};
 
 pub use stator_core::object::{Amount, Sketch};
@@ -52,6 +53,7 @@ pub struct TypedObject {
     path: String,
     route: Arc<Route>,
     timeout: Duration,
+    yield_period: Option<Duration>,
 }
 
 /// A counter that clients can increment concurrently through any node.
@@ -87,6 +89,7 @@ impl RingClient {
             path: direct_path(bucket.as_ref(), key.as_ref()),
             route: Arc::clone(self.route()),
             timeout: DEFAULT_TIMEOUT,
+            yield_period: None,
         }
     }
 
@@ -117,6 +120,14 @@ impl TypedObject {
     #[must_use]
     pub const fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
+        self
+    }
+
+    /// Makes updates keep the fields that exist, and renewals an expiry that was set during the last `period`. Older nodes
+    /// ignore that.
+    #[must_use]
+    pub const fn yielding(mut self, period: Duration) -> Self {
+        self.yield_period = Some(period);
         self
     }
 
@@ -228,7 +239,8 @@ impl TypedObject {
 
     async fn send(&self, call: Call, retry: RetryPolicy) -> Result<Response<Bytes>, ClientError> {
         // A node applies its timeout to each batch of members, so a large collection can take much longer.
-        let call = call.with_timeout(SERVER_TIMEOUT.max(self.timeout / 5));
+        let mut call = call.with_timeout(SERVER_TIMEOUT.max(self.timeout / 5));
+        call.headers.extend(self.yield_period.map(yield_header));
         self.route.send(call, retry, self.timeout).await
     }
 
@@ -511,7 +523,12 @@ mod tests {
         let address = listener.local_addr().expect("it is bound").to_string();
         let route =
             Route::new(&[Client::new(address.parse().expect("an endpoint"))], Balancing::Pinned);
-        let object = TypedObject { path: "/".into(), route, timeout: Duration::from_mins(10) };
+        let object = TypedObject {
+            path: "/".into(),
+            route,
+            timeout: Duration::from_mins(10),
+            yield_period: None,
+        };
         let node = async {
             let (mut stream, _) = listener.accept().await.expect("a connection");
             // An attempt with the default timeout ends after five seconds.

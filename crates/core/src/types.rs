@@ -16,6 +16,7 @@
 //! change     applies a write to a row, at the minting replica
 //! command    applies the writes to several rows of one object, all or none
 //! removal    plans a delete that removes only the members that it has read
+//! yielding   keeps a restore from replacing a client's write
 //! compact    compacts a row in a collection round
 //! ```
 
@@ -31,6 +32,7 @@ mod row;
 mod runs;
 mod score;
 mod tallies;
+mod yielding;
 
 use std::time::Duration;
 
@@ -47,6 +49,8 @@ pub(crate) use runs::{created_at as counter_created_at, deleted as deleted_runs}
 pub use score::{Positions, Rank, Score, ScoreRange, parse_bound};
 pub use tallies::check_tallies;
 pub(crate) use tallies::{check_overwrite, continues_unseen_run};
+pub use yielding::UNFINISHED;
+pub(crate) use yielding::yielding_stamp;
 
 /// How long a client may retry an increment.
 pub const RETRY_WINDOW: Duration = Duration::from_mins(10);

@@ -18,6 +18,7 @@
 //! regions      confirms the rows that a request has only read
 //! session      read-your-writes and monotonic reads
 //! rescue       restores a removed node's rows
+//! yielding     writes that lose to recent ones, for a restore
 //! scan         a bucket's keys in token order, page by page
 //! keys         a bucket's keys in key order, with a prefix
 //! bulk_delete  the keys that a flush or a deletion by prefix spares
@@ -46,6 +47,7 @@ mod session;
 mod strong;
 mod typed;
 mod values;
+mod yielding;
 
 pub use budget::{
     MEMBER_BYTES, Meter, RequestBudget, Resources, STEPS_PER_YIELD, UNRESERVED_BYTES,

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, stream};
-use stator_client::types::Update;
+use stator_client::types::{TypedObject, Update};
 use stator_client::{
     BackupSettings, BucketDocument, BucketList, BucketSettings, ChangeEvent, ChangesQuery, Client,
     ClusterOverview, Conditions, Context, Decided, Detail, Endpoint, Expiry, KeysQuery,
@@ -20,20 +20,22 @@ use stator_client::{
 use stator_core::protocol::copy::{Copied, CopyRequest};
 use stator_core::time::Instant;
 use stator_status::survey::Survey;
-use stator_tool::cluster::{Attempts, Cluster, Host, Remote, Reply};
+use stator_tool::cluster::{Attempts, Cluster, Horizon, Host, Remote, Reply};
 use stator_tool::survey::query_all;
 
 use crate::Machine;
 
+#[derive(Clone)]
 pub struct Http {
     client: Client,
     /// Writes typed objects and strong keys. By default, it uses only the client's endpoint.
     ring: OnceLock<RingClient>,
+    yields_since: Option<Horizon>,
 }
 
 /// The cluster behind a client.
 pub fn remote(client: &Client) -> Remote {
-    Remote::new(Http { client: client.clone(), ring: OnceLock::new() })
+    Remote::new(Http { client: client.clone(), ring: OnceLock::new(), yields_since: None })
 }
 
 /// Like [`query_all`], for a request that only a [`Client`] has.
@@ -54,12 +56,24 @@ pub async fn query_members<T: Clone>(
 
 impl Http {
     pub fn with_ring(client: Client, ring: RingClient) -> Self {
-        Self { client, ring: ring.into() }
+        Self { client, ring: ring.into(), yields_since: None }
     }
 
     fn ring(&self) -> &RingClient {
         self.ring
             .get_or_init(|| RingClient::pinned(RingOptions::new(self.client.endpoint().clone())))
+    }
+
+    fn yield_period(&self) -> Option<Duration> {
+        self.yields_since.map(|since| since.age(self))
+    }
+
+    fn typed(&self, name: ObjectName<'_>) -> TypedObject {
+        let object = self.ring().typed(name.bucket, name.key);
+        match self.yield_period() {
+            Some(period) => object.yielding(period),
+            None => object,
+        }
     }
 }
 
@@ -96,10 +110,11 @@ impl Cluster for Http {
     }
 
     fn with_confirmed_reads(&self) -> Remote {
-        Remote::new(Self {
-            client: self.client.clone().with_confirmed_reads(),
-            ring: self.ring.clone(),
-        })
+        Remote::new(Self { client: self.client.clone().with_confirmed_reads(), ..self.clone() })
+    }
+
+    fn yielding(&self, since: Horizon) -> Remote {
+        Remote::new(Self { yields_since: Some(since), ..self.clone() })
     }
 
     async fn overview(&self) -> Reply<ClusterOverview> {
@@ -206,7 +221,11 @@ impl Cluster for Http {
         value: &StoredValue,
         context: Option<&Context>,
     ) -> Reply<Option<Context>> {
-        Ok(self.client.store(name, value.clone(), context).await?.context)
+        let written = match self.yield_period() {
+            Some(period) => self.client.store_yielding(name, value.clone(), context, period).await,
+            None => self.client.store(name, value.clone(), context).await,
+        };
+        Ok(written?.context)
     }
 
     async fn delete(&self, name: ObjectName<'_>, context: Option<&Context>) -> Reply<()> {
@@ -214,7 +233,7 @@ impl Cluster for Http {
     }
 
     async fn update(&self, name: ObjectName<'_>, update: &Update, attempts: Attempts) -> Reply<()> {
-        let object = self.ring().typed(name.bucket, name.key);
+        let object = self.typed(name);
         match attempts {
             Attempts::One => object.update_once(update).await.map(drop),
             Attempts::Several => object.update(update).await.map(drop),
@@ -227,11 +246,11 @@ impl Cluster for Http {
         update: &Update,
         expiry: Expiry,
     ) -> Reply<()> {
-        self.ring().typed(name.bucket, name.key).update_or_create(update, expiry).await.map(drop)
+        self.typed(name).update_or_create(update, expiry).await.map(drop)
     }
 
     async fn expire(&self, name: ObjectName<'_>, at: Option<SystemTime>) -> Reply<()> {
-        self.ring().typed(name.bucket, name.key).expire(at).await.map(drop)
+        self.typed(name).expire(at).await.map(drop)
     }
 
     async fn write_if(

@@ -147,7 +147,7 @@ fn strip_unreleased_fields(message: &mut ShardMessage) {
         *clock = Stamp::default();
     }
     if let ShardMessage::ForwardPut { body, .. } = message
-        && matches!(body.precedence, Precedence::AtMost(_))
+        && matches!(body.precedence, Precedence::AtMost(_) | Precedence::Yielding(_))
     {
         body.precedence = Precedence::Newest;
     }

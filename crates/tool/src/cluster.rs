@@ -48,6 +48,23 @@ pub enum Attempts {
     Several,
 }
 
+/// A time in the past, which a node can place on its own clock. It may precede the machine's start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Horizon {
+    measured_at: Instant,
+    age: Duration,
+}
+
+impl Horizon {
+    pub fn new(host: &dyn Host, age: Duration) -> Self {
+        Self { measured_at: host.instant(), age }
+    }
+
+    pub fn age(self, host: &dyn Host) -> Duration {
+        self.age + host.instant().since(self.measured_at)
+    }
+}
+
 /// A cluster, as one endpoint serves it. Each request is that of [`stator_client::Client`] with the same name.
 #[async_trait]
 pub trait Cluster: Host {
@@ -55,6 +72,8 @@ pub trait Cluster: Host {
     /// The node at another endpoint. If a cluster's id is given, a node of any other cluster refuses all requests.
     fn at(&self, endpoint: Endpoint, cluster: Option<&str>) -> Remote;
     fn with_confirmed_reads(&self) -> Remote;
+    /// Makes puts, updates and renewals lose to the writes of others since that time.
+    fn yielding(&self, since: Horizon) -> Remote;
 
     async fn overview(&self) -> Reply<ClusterOverview>;
     async fn overview_with_reports(&self) -> Reply<ClusterOverview>;

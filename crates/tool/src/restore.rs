@@ -5,6 +5,7 @@
 //! after the backup.
 
 mod buckets;
+mod horizon;
 mod newer;
 mod object;
 mod store;
@@ -232,6 +233,7 @@ async fn restore_objects<P: Progress>(
 ) -> Result<(), Failure> {
     let cluster = restore.writer.cluster();
     let packs = PackIndex::for_backup(backup)?;
+    let horizon = horizon::find(cluster, backup).await;
     let drops: BTreeMap<&Bytes, u64> =
         backup.drops.iter().map(|drops| (&drops.bucket, drops.count)).collect();
     let progress = progress(packs.iter().map(PackIndex::object_count).sum());
@@ -299,7 +301,9 @@ async fn restore_objects<P: Progress>(
                 );
                 let object = PackedObject { bucket: bucket.clone(), key: key.clone(), state };
                 let (restore, members) = (Arc::clone(restore), members.remove(&name));
-                let store = async move { restore.store(object, members.unwrap_or_default()).await };
+                let store = async move {
+                    restore.store(object, members.unwrap_or_default(), horizon).await
+                };
                 let task = cluster.spawn(store);
                 tasks.push(async move { (task.await, bucket, key) });
             }

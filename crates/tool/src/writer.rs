@@ -6,6 +6,7 @@
 
 pub(crate) mod collection;
 pub mod compare;
+pub(crate) mod creation;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
@@ -13,19 +14,16 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use stator_client::types::{Document, Kind, Update, json};
 use stator_client::{Context, Expiry, ObjectName, StoredObject, StoredValue, human};
-use stator_core::object::BucketName;
-use stator_core::object::Container;
+use stator_core::object::{BucketName, Container};
+use stator_core::types::UNFINISHED;
 use tokio::sync::Mutex;
 
 use self::collection::{PART_BYTES, into_members, is_typed, split_into_parts};
 use self::compare::is_same;
 use crate::bucket::Bucket;
-use crate::cluster::{Attempts, Remote, Reply};
+use crate::cluster::{Attempts, Horizon, Remote, Reply};
 use crate::drops::DropWatch;
 use crate::failure::Failure;
-
-/// The default provisional expiry, in seconds since 1970: 9876-05-04T03:02:01Z.
-const FAR_FUTURE_SECS: u64 = 249_499_969_321;
 
 /// Whether an object is marked while it is incomplete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,6 +81,11 @@ impl Writer {
 
     pub(crate) const fn cluster(&self) -> &Remote {
         &self.cluster
+    }
+
+    /// A writer that replaces nothing which others have written since that time.
+    pub(crate) fn yielding(&self, since: Horizon) -> Self {
+        Self::new(self.cluster.yielding(since))
     }
 
     /// Must precede the first write to a bucket.
@@ -189,34 +192,6 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes a marked object where a read has found none. A set or map is built by insertions: a put would remove the
-    /// members that an application has inserted since the read.
-    pub(crate) async fn create(
-        &self,
-        name: ObjectName<'_>,
-        values: &[StoredValue],
-        context: Option<&Context>,
-    ) -> Reply<()> {
-        let Some((first, siblings)) = values.split_first() else { return Ok(()) };
-        let Some((container, members)) = members_of(name.bucket, first) else {
-            return self.replace(name, values, context, Marking::Marked).await;
-        };
-        let is_marked = members.len() > 1 || !siblings.is_empty();
-        let expiry = if is_marked { provisional_expiry(first) } else { first.expiry };
-        for update in
-            split_into_parts(container, members.iter()).into_iter().map(Update::with_members_of)
-        {
-            match self.cluster.retry(|| self.cluster.update_or_create(name, &update, expiry)).await
-            {
-                Err(_) if self.has_passed(expiry) => return Ok(()),
-                result => result?,
-            }
-        }
-        self.put_all(name, siblings, context).await?;
-        // An earlier collection under this key may have left its expiry.
-        if is_marked || context.is_some() { self.expire(name, first.expiry).await } else { Ok(()) }
-    }
-
     fn has_passed(&self, expiry: Expiry) -> bool {
         matches!(expiry, Expiry::At(at) if at <= self.cluster.now())
     }
@@ -290,7 +265,7 @@ fn members_of(
 fn provisional_expiry(first: &StoredValue) -> Expiry {
     match first.expiry {
         Expiry::At(at) if !is_typed(first) => Expiry::At(at + Duration::from_millis(1)),
-        _ => Expiry::At(UNIX_EPOCH + Duration::from_secs(FAR_FUTURE_SECS)),
+        _ => Expiry::At(UNIX_EPOCH + Duration::from_millis(UNFINISHED.as_millis())),
     }
 }
 

@@ -283,6 +283,9 @@ pub enum Precedence {
     /// client may give up, so that the write loses to its later ones (rule 2). In a command, this limits
     /// only the stamps of fields and scores.
     AtMost(Stamp),
+    /// At this stamp, or just after those that the writer has seen. A typed write also keeps the values that it finds. Used by a
+    /// restore, so that it loses to the writes that its read has missed (rule 24).
+    Yielding(Stamp),
 }
 
 impl Precedence {

@@ -15,7 +15,9 @@ use crate::protocol::request::Precedence;
 use crate::protocol::store::ReadStore;
 use crate::time::{Stamp, WallTime};
 use crate::token::Partition;
-use crate::types::{Change, Command, CommandMinter, Edit, Head, Receipt, RowReceipt, TypeError};
+use crate::types::{
+    Change, Command, CommandMinter, Edit, Head, Receipt, RowReceipt, TypeError, yielding_stamp,
+};
 use crate::version::Dot;
 
 pub(crate) struct CommandWrite {
@@ -135,7 +137,12 @@ impl CommandWrites<'_> {
             check_late_members(&mut command, rows, stamp, store)?;
         }
         let seen = before.iter().map(ObjectState::newest_stamp).max().unwrap_or_default();
-        let stamp = stamps.mint_typed(self.wall, seen);
+        let yields_since =
+            if let Precedence::Yielding(since) = precedence { Some(since) } else { None };
+        let stamp = match yields_since {
+            Some(since) => yielding_stamp(command.changes(), since, seen, self.wall),
+            None => stamps.mint_typed(self.wall, seen),
+        };
         let next_dot = &mut |index: usize| {
             store.next_dot(&keys[index], before[index].vector().len() > PRUNE_THRESHOLD)
         };
@@ -145,6 +152,7 @@ impl CommandWrites<'_> {
             stamp,
             wall: self.wall,
             fallback_time: self.is_fallback.then(|| self.undisputed_time.unwrap_or(self.wall)),
+            yields_since,
         };
         let mut after = before.clone();
         let dots = command.apply(&mut after, &mut minter).map_err(MintError::Type)?;

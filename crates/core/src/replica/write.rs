@@ -18,7 +18,7 @@ use crate::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
 use crate::token::Partition;
 use crate::types::{
     Change, CounterExpiry, Document, ExpiryMarks, Head, Minter, TypeError, check_overwrite,
-    counter_created_at,
+    counter_created_at, yielding_stamp,
 };
 use crate::version::Dot;
 
@@ -161,10 +161,15 @@ impl Write<'_> {
             NewValue::Value(value) => Content::Value(value),
             NewValue::Tombstone | NewValue::Replacement => Content::Tombstone,
             NewValue::Command(_) => unreachable!("commands are minted in batches"),
-            NewValue::Typed(change) => {
+            NewValue::Typed(mut change) => {
                 let state = merge_seen(state, &change, self.is_read_stale)?;
                 check_expired(&change, &state, wall, self.undisputed_time, self.is_fallback)?;
-                let stamp = stamps.mint_typed(wall, state.newest_stamp());
+                let stamp = if let Precedence::Yielding(since) = self.precedence {
+                    change.yield_to(&state, since, wall);
+                    yielding_stamp([&*change], since, state.newest_stamp(), wall)
+                } else {
+                    stamps.mint_typed(wall, state.newest_stamp())
+                };
                 let minter = Minter { next_dot: mint, stamp, wall, is_fallback: self.is_fallback };
                 let fallback_time = self.is_fallback.then(|| self.undisputed_time.unwrap_or(wall));
                 let has_marks = self.format >= DataFormat::THIRD && change.head_stamps.is_none();
@@ -182,7 +187,9 @@ impl Write<'_> {
                 Stamp::mint(wall, seen)
             }
             Precedence::AboveSeen => self.context.stamp.next(),
-            Precedence::AtMost(max) => max.max(self.context.stamp.next()),
+            Precedence::AtMost(stamp) | Precedence::Yielding(stamp) => {
+                stamp.max(self.context.stamp.next())
+            }
         };
         stamps.record(stamp, wall);
         let (dot, entries) = (mint(), state.entries().to_vec());

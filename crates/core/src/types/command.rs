@@ -63,6 +63,8 @@ pub struct CommandMinter<'a> {
     pub wall: WallTime,
     /// Set if this node mints in place of a primary: the latest time that no clock disputes.
     pub fallback_time: Option<WallTime>,
+    /// Set if the command keeps the members that exist, as that of a restore does.
+    pub yields_since: Option<Stamp>,
 }
 
 impl CommandMinter<'_> {
@@ -146,7 +148,10 @@ impl Command {
                 self.members.iter_mut().for_each(|(_, change)| change.head_stamps = head_stamps);
             }
         }
-        for (index, (_, change)) in (first_member..).zip(&self.members) {
+        for (index, (_, change)) in (first_member..).zip(&mut self.members) {
+            if let Some(since) = minter.yields_since {
+                change.yield_to(&rows[index], since, minter.wall);
+            }
             dots.push(minter.apply(index, change, &mut rows[index])?);
         }
         if self.members.len() > 1 {

@@ -26,6 +26,7 @@ mod region_clocks;
 mod regions;
 mod renewals;
 mod rescue;
+mod restores;
 mod shared_collections;
 mod slow_replica;
 mod tools;

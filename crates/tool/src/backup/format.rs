@@ -26,6 +26,10 @@ impl Time {
         Self(clamp_time(time).duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs()))
     }
 
+    pub(crate) const fn since_epoch(self) -> Duration {
+        Duration::from_secs(self.0)
+    }
+
     /// Parses a backup's file name, accepting only the canonical format.
     pub fn from_file_name(name: &str) -> Option<Self> {
         humantime::parse_rfc3339(name)

@@ -76,7 +76,7 @@ pub async fn prepare(
         overview.as_ref().map_or(u64::MAX, |overview| overview.regions.len().max(1) as u64);
     for region in overview.iter().flat_map(regions_away) {
         differences.warnings.push(format!(
-            "region {} can't be reached, so the restore doesn't see its latest writes: it may replace them, and \
+            "region {} can't be reached, so the restore doesn't see its latest writes: it may replace some, and \
              deletes none. Unless that region is lost for good, restore once it is back",
             region.name
         ));

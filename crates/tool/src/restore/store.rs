@@ -11,8 +11,10 @@ use stator_core::object::{BucketName, ObjectKey, StrongState};
 
 use super::object::{Object, stored_value};
 use crate::backup::format::PackedObject;
+use crate::cluster::Horizon;
 use crate::writer::collection::{additions, differences, into_members, of_same_kind};
 use crate::writer::compare::is_same;
+use crate::writer::creation::{Creation, create};
 use crate::writer::{Marking, Writer, is_provisional, is_unfinished_typed};
 
 /// The delays between write retries after creating a bucket. A majority learns of the bucket immediately, but
@@ -117,11 +119,12 @@ impl Restore {
         &self,
         stored: PackedObject,
         members: Vec<(ObjectKey, Bytes)>,
+        horizon: Horizon,
     ) -> Result<RestoreOutcome, RestoreError> {
         let cluster = self.writer.cluster();
         self.writer.watch_drops(&stored.bucket).await?;
         for delay in BUCKET_RETRY_DELAYS {
-            match self.try_store(&stored, members.clone()).await {
+            match self.try_store(&stored, members.clone(), horizon).await {
                 Err(RestoreError::Fatal(error)) if may_be_bucket_limit(&error) => {
                     let defaults = BucketSettings::new();
                     let create = || cluster.set_bucket(&stored.bucket, &defaults);
@@ -133,13 +136,14 @@ impl Restore {
                 result => return result,
             }
         }
-        self.try_store(&stored, members).await
+        self.try_store(&stored, members, horizon).await
     }
 
     async fn try_store(
         &self,
         stored: &PackedObject,
         members: Vec<(ObjectKey, Bytes)>,
+        horizon: Horizon,
     ) -> Result<RestoreOutcome, RestoreError> {
         let name = ObjectName { bucket: &stored.bucket, key: &stored.key };
         let now = self.writer.cluster().now();
@@ -172,7 +176,7 @@ impl Restore {
         }
         let outcome =
             RestoreOutcome::Stored { bytes: object.bytes(), newest_only: object.newest_only };
-        let is_stored = self.restore_object(name, object.values).await?;
+        let is_stored = self.restore_object(name, object.values, horizon).await?;
         Ok(if is_stored { outcome } else { RestoreOutcome::Kept })
     }
 
@@ -181,7 +185,8 @@ impl Restore {
         &self,
         name: ObjectName<'_>,
         mut values: Vec<StoredValue>,
-    ) -> Result<bool, ClientError> {
+        horizon: Horizon,
+    ) -> Result<bool, RestoreError> {
         let StoredObject { values: mut existing, context, .. } =
             self.writer.read(name, None).await?;
         let provisional_index = existing.iter().position(|value| is_provisional(value, &values));
@@ -191,9 +196,18 @@ impl Restore {
         if self.report_if_dry_run(Action::for_put(&existing), name) {
             return Ok(true);
         }
+        let yielding = self.writer.yielding(horizon);
+        let writer = if self.overwrite { &self.writer } else { &yielding };
         if existing.is_empty() {
-            self.writer.create(name, &values, context.as_ref()).await?;
-            return Ok(true);
+            return match create(writer, name, &values, context.as_ref()).await? {
+                Creation::Done => Ok(true),
+                Creation::Overtaken if !self.overwrite => Ok(false),
+                Creation::Overtaken | Creation::Torn => Err(RestoreError::Failed(
+                    "a client has deleted or replaced it during its restore, so it may be incomplete: \
+                     delete it, or restore it with --replace"
+                        .to_owned(),
+                )),
+            };
         }
         let (updates, siblings) =
             match existing.iter().find_map(|old| of_same_kind(old, &values[0])) {
@@ -217,9 +231,9 @@ impl Restore {
                     return Ok(true);
                 }
             };
-        self.writer.update(name, &updates).await?;
-        self.writer.put_all(name, &siblings, None).await?;
-        self.writer.expire(name, values[0].expiry).await?;
+        writer.update(name, &updates).await?;
+        writer.put_all(name, &siblings, None).await?;
+        writer.expire(name, values[0].expiry).await?;
         Ok(true)
     }
 

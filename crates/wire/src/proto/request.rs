@@ -32,7 +32,11 @@ impl From<&PutRequest> for PutRequestMessage {
             is_replacement: request.value == NewValue::Replacement,
             max_stamp: match request.precedence {
                 Precedence::AtMost(stamp) => Some(stamp.to_bits()),
-                Precedence::Newest | Precedence::AboveSeen => None,
+                _ => None,
+            },
+            yields_since: match request.precedence {
+                Precedence::Yielding(stamp) => Some(stamp.to_bits()),
+                _ => None,
             },
         }
     }
@@ -50,10 +54,11 @@ impl TryFrom<PutRequestMessage> for PutRequest {
                 value => value,
             },
             quorum: required("put_request.quorum", message.quorum)?.try_into()?,
-            precedence: match message.max_stamp {
-                Some(bits) => Precedence::AtMost(Stamp::from_bits(bits)),
-                None if message.is_above_seen => Precedence::AboveSeen,
-                None => Precedence::Newest,
+            precedence: match (message.max_stamp, message.yields_since) {
+                (Some(bits), _) => Precedence::AtMost(Stamp::from_bits(bits)),
+                (None, Some(bits)) => Precedence::Yielding(Stamp::from_bits(bits)),
+                (None, None) if message.is_above_seen => Precedence::AboveSeen,
+                (None, None) => Precedence::Newest,
             },
         })
     }

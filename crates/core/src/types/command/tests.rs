@@ -39,6 +39,7 @@ impl Rows {
         };
         let stamp = Stamp::mint(NOW, self.0.iter().map(ObjectState::newest_stamp)).next();
         let mut minter = CommandMinter {
+            yields_since: None,
             fallback_time: None,
             next_dot,
             rule: ConflictRule::Siblings,

@@ -28,8 +28,14 @@ fn write(mut head: ObjectState, second: u64, is_fallback: bool, change: Change) 
     };
     let wall = at(second);
     let fallback_time = is_fallback.then_some(wall);
-    let mut minter =
-        CommandMinter { next_dot, rule: RULE, stamp: Stamp::at(wall), wall, fallback_time };
+    let mut minter = CommandMinter {
+        next_dot,
+        rule: RULE,
+        stamp: Stamp::at(wall),
+        wall,
+        fallback_time,
+        yields_since: None,
+    };
     let change = Change { seen: Some(Seen::default()), ..change };
     let mut command = Command { head: Some(change), ..Command::default() };
     command.apply(std::slice::from_mut(&mut head), &mut minter).expect("the change fits the type");

@@ -25,6 +25,7 @@ pub(super) const DELETED: HeaderName = HeaderName::from_static("stator-deleted")
 pub(in crate::http) const TTL: HeaderName = HeaderName::from_static("stator-ttl");
 pub(super) const EXPIRES: HeaderName = HeaderName::from_static("stator-expires");
 pub(super) const CONFIRM: HeaderName = HeaderName::from_static("stator-confirm");
+const YIELD: HeaderName = HeaderName::from_static("stator-yield");
 pub(in crate::http) const META: &str = "stator-meta-";
 
 /// The maximum total size of a value's content type and user metadata.
@@ -60,6 +61,18 @@ pub(in crate::http) fn confirms_read(headers: &HeaderMap) -> Result<bool, Proble
             "the only value of Stator-Confirm is `regions`: send that, or leave the header out",
         )),
     }
+}
+
+/// The period whose writes a restore's write must not replace.
+pub(super) fn yield_period(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
+    let Some(value) = headers.find(&YIELD) else { return Ok(None) };
+    let seconds = value.to_str().ok().and_then(|text| text.parse::<u32>().ok());
+    let invalid = || {
+        let detail =
+            "Stator-Yield is invalid: send a whole number of seconds, or leave the header out";
+        Problem::new(kind::CONDITION_INVALID, detail)
+    };
+    Ok(Some(Duration::from_secs(seconds.ok_or_else(invalid)?.into())))
 }
 
 fn invalid_context(detail: &str) -> Problem {

@@ -32,7 +32,12 @@ pub(super) async fn put(api: &ApiState, key: ObjectKey, request: Request) -> Han
     value.bytes = buffered.bytes.clone();
     let mutation = Mutation::Put(value, expiry);
     let guard = conditions.into_preconditions(&parts.headers, &params, &mutation);
-    respond(api.db(options).write(key, mutation, guard).await.map_err(Problem::from_write)?, false)
+    let db = api.db(options);
+    let result = match headers::yield_period(&parts.headers)? {
+        Some(period) => Box::pin(db.write_yielding(key, mutation, guard, period)).await,
+        None => db.write(key, mutation, guard).await,
+    };
+    respond(result.map_err(Problem::from_write)?, false)
 }
 
 /// Builds a value from `bytes`, parsing its metadata and expiry from `headers`.

@@ -7,35 +7,30 @@ use std::time::Duration;
 
 use stator_client::{Detail, HealthState};
 use stator_core::ring::StagedChange;
-use stator_core::types::{Document, Kind, Update};
 use stator_db::Expiry;
 use stator_tool::backup::format::Backup;
 use stator_tool::backup::{Archive, BackupJob, save};
-use stator_tool::restore::{self, Restore, Selector, Totals};
 use stator_tool::survey::query_reports;
-use stator_tool::writer::Writer;
 use stator_tool::{failure::Failure, rescue};
 
 use super::regions::run_regions;
 use super::rescue::{with_one_replica, write_alone};
 use super::{Drill, key, run_drill};
-use crate::world::tools::desk::Silent;
 
-type Running<T> = Rc<RefCell<Option<T>>>;
+pub(super) type Running<T> = Rc<RefCell<Option<T>>>;
 
-fn finish<T>(drill: &mut Drill, command: &Running<T>) -> T {
+pub(super) fn finish<T>(drill: &mut Drill, command: &Running<T>) -> T {
     drill.wait_until(|_| command.borrow().is_some());
     command.take().expect("it has ended")
 }
 
-fn start_backup(drill: &mut Drill, archive: &Arc<dyn Archive>) -> Running<Result<Backup, Failure>> {
+pub(super) fn start_backup(
+    drill: &mut Drill,
+    archive: &Arc<dyn Archive>,
+) -> Running<Result<Backup, Failure>> {
     let job =
         BackupJob::new(drill.world.remote(0), Arc::clone(archive), Duration::from_secs(90), |_| ());
     drill.world.start_command(async move { Ok(save(&job, |_, _| ()).await?.0) })
-}
-
-fn insertion(member: &'static str) -> Update {
-    Update::Members([(member.into(), true)].into())
 }
 
 #[test]
@@ -52,57 +47,6 @@ fn backup_survives_loss_of_initial_node() {
         drill.start(&[1, 2]);
         let backup = finish(drill, &backup).expect("two copies are enough");
         assert_eq!(backup.contents().map(|contents| contents.objects()), Some(1));
-    });
-}
-
-/// The insertion comes later in each round, so that some fall between the restore's read and its write.
-#[test]
-fn restore_keeps_member_inserted_meanwhile() {
-    run_drill(3, 1, |drill| {
-        drill.update(0, &key("default", "cart"), insertion("old"), Expiry::Never);
-        let archive = drill.world.empty_archive();
-        let backup = start_backup(drill, &archive);
-        let backup = finish(drill, &backup).expect("the cluster is healthy");
-        let mut merged = 0;
-        for millis in 0..40 {
-            let bucket = format!("restored-{millis}").leak();
-            let restore = Arc::new(Restore {
-                writer: Writer::new(drill.world.remote(0)),
-                overwrite: false,
-                deletes: false,
-                jobs: 1,
-                bucket_renames: [("default".into(), bucket.to_owned().into())].into(),
-                dry_run: None,
-            });
-            let archive = Arc::clone(&archive);
-            let backup = backup.clone();
-            let command = drill.world.start_command(async move {
-                let selectors = [Selector::parse("default".as_ref())];
-                let mut totals = Totals::default();
-                restore::run(
-                    &*archive,
-                    &backup,
-                    &selectors,
-                    &restore,
-                    &mut totals,
-                    &mut Vec::new(),
-                    |_| Silent,
-                )
-                .await
-            });
-            drill.advance(Duration::from_millis(millis));
-            let cart = key(bucket, "cart");
-            drill.update(1, &cart, insertion("new"), Expiry::Never);
-            finish(drill, &command).expect("the cluster is healthy");
-            let cart = drill.call(2, async move |db| db.document(&cart, Kind::Set).await);
-            let Ok(Some(Document::Set(members))) = cart else { panic!("{cart:?} is no set") };
-            assert!(members.contains(&b"new"[..]), "after {millis} ms: {members:?}");
-            merged += usize::from(members.len() == 2);
-        }
-        assert!(
-            (1..40).contains(&merged),
-            "the insertions must span the restore, but {merged} followed it"
-        );
     });
 }
 

@@ -18,9 +18,9 @@ use super::connection::{Connection, Process};
 use super::values;
 use crate::rng::Chance;
 
-pub(super) const KEYS: [&str; 6] = ["a", "b", "c", "set-a", "set-b", "set-c"];
+pub(super) const KEYS: [&str; 8] = ["a", "b", "c", "set-a", "set-b", "set-c", "map-a", "map-b"];
 
-/// A value or a member.
+/// A value, a member, or the value of a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Item {
     pub(super) key: &'static str,
@@ -102,12 +102,15 @@ struct Entry {
 pub(super) enum Consistency {
     Sloppy,
     Strict,
+    /// With strict quorums.
+    LastWriteWins,
     Strong,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Calls {
     Any,
+    /// Calls that replace a value only where they can't add one.
     Additions,
 }
 
@@ -127,13 +130,26 @@ pub(super) fn name<'a>(bucket: &'a BucketName, key: &'a str) -> ObjectName<'a> {
 fn items(key: &'static str, object: &StoredObject) -> BTreeSet<Item> {
     let texts = object.values.iter().flat_map(|value| match json::read(&value.value) {
         Ok(Document::Set(members)) if value.content_type.is_some() => members.into_iter().collect(),
+        Ok(Document::Map(fields)) if value.content_type.is_some() => {
+            fields.into_values().map(register).collect()
+        }
         _ => vec![value.value.clone()],
     });
     let parse = |text: Bytes| std::str::from_utf8(&text).ok()?.parse().ok();
     texts.map(|text| Item { key, number: parse(text).expect("an item is a number") }).collect()
 }
 
+fn register(field: Document) -> Bytes {
+    let Document::Register(text) = field else { unreachable!("{field:?} is no item") };
+    text
+}
+
 impl Item {
+    /// A map has few fields, so that writers meet.
+    fn field(self) -> Bytes {
+        format!("field-{}", self.number % 2).into()
+    }
+
     fn text(self) -> Bytes {
         self.number.to_string().into()
     }
@@ -172,6 +188,11 @@ impl Application {
         bounds
     }
 
+    /// Forgets all items, as after a drop of the bucket.
+    pub(super) fn forget(&self) {
+        self.ledger.borrow_mut().clear();
+    }
+
     pub(super) fn bounds(&self) -> Bounds {
         self.bounds_since(self.process.terminal.now())
     }
@@ -191,6 +212,17 @@ impl Application {
 
     fn is_set(&self, key: &str) -> bool {
         key.starts_with("set") && self.consistency != Consistency::Strong
+    }
+
+    /// Only overlapping quorums tell which of two writes of a field stays.
+    fn is_map(&self, key: &str) -> bool {
+        key.starts_with("map")
+            && matches!(self.consistency, Consistency::Strict | Consistency::LastWriteWins)
+    }
+
+    /// Whether every write replaces a value.
+    fn overwrites(&self, key: &str) -> bool {
+        self.is_map(key) || self.consistency == Consistency::LastWriteWins && !self.is_set(key)
     }
 
     fn new_item(&self, key: &'static str) -> Item {
@@ -225,21 +257,28 @@ impl Application {
             let connection = Connection::open(Arc::clone(&self.process)).await;
             let removes = calls == Calls::Any && terminal.rng().roll(Chance::percent(45));
             let mut read = StoredObject::default();
-            if removes {
+            if removes || self.overwrites(key) {
                 let Ok(object) = connection.get(name(&self.bucket, key), None).await else {
                     continue;
                 };
                 read = object;
             }
-            self.write(&connection, key, &read).await;
+            self.write(&connection, key, &read, removes).await;
         }
     }
 
     /// Adds an item, or replaces or deletes some that were read.
-    async fn write(&self, connection: &Connection, key: &'static str, read: &StoredObject) {
+    async fn write(
+        &self,
+        connection: &Connection,
+        key: &'static str,
+        read: &StoredObject,
+        may_delete: bool,
+    ) {
         let name = name(&self.bucket, key);
         let seen = items(key, read);
-        let deletes = !seen.is_empty() && self.process.terminal.rng().roll(Chance::percent(60));
+        let deletes =
+            may_delete && !seen.is_empty() && self.process.terminal.rng().roll(Chance::percent(60));
         let added = (!deletes).then(|| self.new_item(key));
         let context = read.context.as_ref();
         if self.consistency == Consistency::Strong {
@@ -259,6 +298,15 @@ impl Application {
             let write =
                 async { connection.update(name, &update, Attempts::One).await.map(|()| true) };
             return self.record(added, &removed.into_iter().collect(), write).await;
+        }
+        if self.is_map(key) {
+            let field = added.or(seen.first().copied()).expect("a delete has seen an item").field();
+            let replaced = seen.into_iter().filter(|item| item.field() == field).collect();
+            let value = added.map(|item| Update::Set(Document::Register(item.text())));
+            let update = Update::Fields([(field, value)].into());
+            let write =
+                async { connection.update(name, &update, Attempts::One).await.map(|()| true) };
+            return self.record(added, &replaced, write).await;
         }
         let write = async {
             match added {

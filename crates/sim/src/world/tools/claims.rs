@@ -10,15 +10,20 @@ use stator_tool::survey::query_reports;
 use stator_tool::verify::{until_safe_to_stop, wait_for_convergence};
 
 use super::episodes::Episode;
-use crate::event::DisplayKey;
+use crate::event::{DisplayKey, Process};
 use crate::history::CallOutcome;
 use crate::inspect::{covers_write, is_collected, latest_object};
 use crate::layout::DEFAULT_REPLICAS;
+use crate::network::Direction;
 use crate::world::World;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// A region that lacks older writes must not be called fully replicated.
 const MAX_LAG: Duration = Duration::from_secs(5);
+
+const STOP_INTERVAL: Duration = Duration::from_secs(2);
+/// Nodes report a link after about seven missed heartbeats.
+const CUT_DETECTION: Duration = Duration::from_secs(10);
 
 /// That certain nodes have the writes that were acknowledged before some time.
 struct Claim {
@@ -65,31 +70,113 @@ pub(super) async fn status(episode: &Episode) -> Option<()> {
     Some(())
 }
 
-/// When a node is safe to stop, another owner has every earlier write.
+/// When a node is safe to stop, another owner has every earlier write, and the others form a quorum.
 pub(super) async fn safe_to_stop(episode: &Episode) -> Option<()> {
+    let mut cuts = Vec::new();
+    for _ in 0..TIMEOUT.as_secs() / STOP_INTERVAL.as_secs() {
+        cuts.extend(episode.terminal.in_world(|world| world.cuts()).await);
+        episode.terminal.sleep(STOP_INTERVAL).await;
+        check_stop(episode, cuts.clone()).await;
+    }
+    Some(())
+}
+
+async fn check_stop(episode: &Episode, cuts: Vec<Cut>) -> Option<()> {
     let cluster = Remote::new(episode.connect().await);
     let members = cluster.members().await.ok()?;
     let member = episode.terminal.rng().pick(&members).clone();
     let started_at = cluster.instant();
-    let check = until_safe_to_stop(&cluster, &member.id, TIMEOUT).await.ok()??;
+    let dead = episode.terminal.in_world(|world| world.dead_processes()).await;
+    let check = until_safe_to_stop(&cluster, &member.id, Duration::ZERO).await.ok()??;
     let ring = check.obstacles.is_empty().then_some(RingVersion(member.ring_version))?;
     let claim = Claim { tool: "safe-to-stop", started_at, ring, min_age: Duration::ZERO };
-    let other_owners = move |world: &World, key: usize| {
-        let mut owners: Vec<usize> =
-            (0..=world.layout.spare_site()).flat_map(|site| world.primaries(site, key)).collect();
-        let count = owners.len();
-        owners.retain(|&owner| world.layout.nodes[owner].to_string() != member.id);
-        // The command speaks only for buckets with the default number of replicas.
-        let is_covered = owners.len() < count && world.layout.replicas(key) >= DEFAULT_REPLICAS;
-        is_covered.then_some(owners).into_iter().collect()
+    let check = move |world: &mut World| {
+        let target = world.layout.nodes.iter().position(|id| id.to_string() == member.id)?;
+        let other_owners = |world: &World, key: usize| {
+            let sites = 0..=world.layout.spare_site();
+            let mut owners: Vec<usize> =
+                sites.flat_map(|site| world.primaries(site, key)).collect();
+            // The command speaks only for buckets with the default number of replicas.
+            let is_covered =
+                owners.contains(&target) && world.layout.replicas(key) >= DEFAULT_REPLICAS;
+            owners.retain(|&owner| owner != target);
+            is_covered.then_some(owners).into_iter().collect()
+        };
+        world.check_claim(&claim, other_owners)?;
+        let outage = Outage { dead, cuts, since: started_at };
+        let violation = world.find_lost_quorum(target, &outage);
+        world.history.tools.extend(violation);
+        Some(())
     };
-    episode.terminal.in_world(move |world| world.check_claim(&claim, other_owners)).await
+    episode.terminal.in_world(check).await
+}
+
+/// A link that was seen to be cut in both directions.
+#[derive(Clone, Copy)]
+struct Cut {
+    nodes: [usize; 2],
+    seen_at: Instant,
+    until: Instant,
+}
+
+/// The faults that were seen before a command began.
+struct Outage {
+    dead: Vec<Process>,
+    cuts: Vec<Cut>,
+    since: Instant,
 }
 
 impl World {
     fn primaries(&self, site: crate::network::Site, key: usize) -> Vec<usize> {
         let owners = self.layout.primaries_in(&self.layout.ring, site, key);
         owners.iter().map(|&owner| self.layout.index_of(owner)).collect()
+    }
+
+    fn dead_processes(&self) -> Vec<Process> {
+        let dead = self.nodes.iter().filter(|node| !node.is_up());
+        dead.map(crate::node::Node::process).collect()
+    }
+
+    fn cuts(&self) -> Vec<Cut> {
+        let cut_until = |from, to| self.network.cut_until(self.now, Direction { from, to });
+        let pairs = (0..self.nodes.len()).flat_map(|a| (0..a).map(move |b| [a, b]));
+        let cut = |nodes @ [a, b]: [usize; 2]| {
+            let until = cut_until(a, b)?.min(cut_until(b, a)?);
+            Some(Cut { nodes, seen_at: self.now, until })
+        };
+        pairs.filter_map(cut).collect()
+    }
+
+    /// Looks for a key whose other two owners in the target's region can't serve it together.
+    fn find_lost_quorum(&self, target: usize, outage: &Outage) -> Option<String> {
+        let still_dead = self.dead_processes();
+        let is_dead =
+            |node| outage.dead.iter().any(|old| old.node == node && still_dead.contains(old));
+        let is_lasting =
+            |cut: &&Cut| cut.seen_at.after(CUT_DETECTION) <= outage.since && cut.until > self.now;
+        let is_cut = |a, b| {
+            outage
+                .cuts
+                .iter()
+                .filter(is_lasting)
+                .any(|cut| cut.nodes == [a, b] || cut.nodes == [b, a])
+        };
+        (0..self.layout.keys.len()).find_map(|key| {
+            let mut owners = self.primaries(self.layout.sites[target], key);
+            let has_target =
+                owners.contains(&target) && self.layout.replicas(key) == DEFAULT_REPLICAS;
+            owners.retain(|&owner| owner != target);
+            let [a, b] = owners[..] else { return None };
+            (has_target && (is_dead(a) || is_dead(b) || is_cut(a, b))).then(|| {
+                let now = crate::event::DisplayTime(self.now);
+                format!(
+                    "n{} was safe to stop at {now}, but n{} and n{} form no quorum",
+                    target + 1,
+                    a + 1,
+                    b + 1
+                )
+            })
+        })
     }
 
     /// Checks that one node in each of a key's groups has its writes. Returns `None` if a later event voids the claim.

@@ -21,7 +21,7 @@ use stator_core::protocol::request::Outcome as NodeOutcome;
 use stator_core::ring::view::View;
 use stator_core::time::Instant;
 use stator_db::Error;
-use stator_tool::cluster::{Host, Reply};
+use stator_tool::cluster::{Horizon, Host, Reply};
 
 use super::executor::Terminal;
 use super::values;
@@ -112,6 +112,7 @@ pub(super) struct Connection {
     pub(super) process: Arc<Process>,
     pub(super) endpoint: Endpoint,
     pub(super) confirms_reads: bool,
+    pub(super) yields_since: Option<Horizon>,
 }
 
 impl Connection {
@@ -122,7 +123,7 @@ impl Connection {
         let member = member.filter(|_| process.terminal.rng().roll(Chance::percent(60)));
         let address = member.map_or_else(|| BALANCER.to_owned(), http_address);
         let endpoint = address.parse().expect("a name and a port are an endpoint");
-        Self { process, endpoint, confirms_reads: false }
+        Self { process, endpoint, confirms_reads: false, yields_since: None }
     }
 
     /// Sends a request that changes no object. `serve` is the node's handler.
@@ -307,9 +308,18 @@ pub(super) fn busy() -> ClientError {
 }
 
 pub(super) fn problem(status: u16, detail: String, outcome: Outcome) -> ClientError {
+    named_problem(status, "", detail, outcome)
+}
+
+pub(super) fn named_problem(
+    status: u16,
+    slug: &str,
+    detail: String,
+    outcome: Outcome,
+) -> ClientError {
     let problem = Problem {
         status,
-        slug: String::new(),
+        slug: slug.to_owned(),
         title: String::new(),
         detail,
         outcome,

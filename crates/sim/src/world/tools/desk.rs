@@ -30,6 +30,7 @@ impl World {
             process: self.reliable_process(),
             endpoint,
             confirms_reads: false,
+            yields_since: None,
         })
     }
 

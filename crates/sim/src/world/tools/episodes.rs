@@ -13,8 +13,9 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 use stator_client::BucketSettings;
-use stator_core::object::BucketName;
+use stator_core::object::{BucketName, ConflictRule, Generation};
 use stator_core::quorum::QuorumMode;
+use stator_core::ring::view::View;
 use stator_core::time::Instant;
 use stator_tool::backup::format::Backup;
 use stator_tool::backup::{BackupJob, save};
@@ -112,6 +113,10 @@ impl Episode {
         self.any_of(&[Consistency::Sloppy, Consistency::Strict, Consistency::Strong])
     }
 
+    fn restorable(&self) -> Consistency {
+        self.any_of(&[self.any_consistency(), self.any_consistency(), Consistency::LastWriteWins])
+    }
+
     /// For a tool that must see a value to replace it.
     fn overlapping(&self) -> Consistency {
         self.any_of(&[Consistency::Strict, Consistency::Strict, Consistency::Strong])
@@ -132,11 +137,29 @@ impl Episode {
         n: Option<u8>,
     ) -> Option<Application> {
         let application = self.application(role, consistency);
-        let mode = (consistency == Consistency::Strict).then_some(QuorumMode::Strict);
-        self.connect().await.set_mode(application.bucket.clone(), n, mode).await.ok()?;
+        let conflicts =
+            (consistency == Consistency::LastWriteWins).then_some(ConflictRule::LastWriteWins);
+        let is_strict = consistency == Consistency::Strict || conflicts.is_some();
+        let mode = is_strict.then_some(QuorumMode::Strict);
+        self.connect()
+            .await
+            .configure(application.bucket.clone(), n, conflicts, mode)
+            .await
+            .ok()?;
         let bucket = application.bucket.clone();
-        self.wait_until(move |world| world.is_known_to_all(&bucket)).await;
+        let is_known = move |view: &View| view.buckets.contains_key(&bucket);
+        self.wait_until(move |world| world.holds_in_all_views(&is_known)).await;
         Some(application)
+    }
+
+    /// Drops a bucket, and waits until every node knows that.
+    async fn drop_bucket(&self, application: &Application) -> Option<()> {
+        let bucket = application.bucket.clone();
+        self.connect().await.drop_bucket(bucket.clone()).await.ok()?;
+        let is_dropped = move |view: &View| view.lifecycles.generation(&bucket) > Generation::FIRST;
+        self.wait_until(move |world| world.holds_in_all_views(&is_dropped)).await;
+        application.forget();
+        Some(())
     }
 
     async fn wait_until(&self, condition: impl Fn(&mut World) -> bool + Clone + Send + 'static) {
@@ -271,18 +294,18 @@ impl Episode {
     }
 
     async fn restore_into(&self) -> Option<()> {
-        let source = self.create("source", self.any_consistency(), None).await?;
+        let source = self.create("source", self.restorable(), None).await?;
         let saved = self.back_up(&source).await?;
         if self.terminal.rng().roll(Chance::percent(50)) {
             return self
                 .restore_beside(saved, &self.application("target", source.consistency), 0)
                 .await;
         }
-        self.restore_beside(saved, &self.create("target", source.consistency, None).await?, 3).await
+        self.restore_beside(saved, &self.create("target", source.consistency, None).await?, 8).await
     }
 
     async fn restore_in_place(&self) -> Option<()> {
-        let application = self.create("source", self.any_consistency(), None).await?;
+        let application = self.create("source", self.restorable(), None).await?;
         let saved = self.back_up(&application).await?;
         application.work(8, Calls::Any).await;
         self.restore_beside(saved, &application, 3).await
@@ -302,15 +325,28 @@ impl Episode {
         target.work(10, Calls::Any).await;
         let keys = KEYS.into_iter().filter(|_| self.terminal.rng().roll(Chance::percent(70)));
         let source: BTreeMap<_, _> = keys.map(|key| (key, target.new_object(key))).collect();
+        let drop_state = Cell::new(*self.terminal.rng().pick(&[
+            BucketDrop::None,
+            BucketDrop::None,
+            BucketDrop::Planned,
+        ]));
         let tool = async |connection| {
             let importer = Importer::new(&Remote::new(connection), Buckets::One);
-            let stores = source.iter().map(|(key, (_, values))| {
+            let mut stores = source.iter().map(|(key, (_, values))| {
                 importer.store(target.bucket.as_bytes(), key.as_bytes(), values.clone())
             });
-            require(join_all(stores).await.iter().all(Result::is_ok))?;
+            let mut results = join_all(stores.by_ref().take(2)).await;
+            if drop_state.get() == BucketDrop::Planned {
+                drop_state.set(BucketDrop::Unknown);
+                if self.drop_bucket(&target).await.is_some() {
+                    drop_state.set(BucketDrop::None);
+                }
+            }
+            results.extend(join_all(stores).await);
+            require(results.iter().all(Result::is_ok))?;
             importer.writer.check_drops().await
         };
-        self.until_success(None, tool).await?;
+        self.until_success(None, tool).await.filter(|_| drop_state.get() != BucketDrop::Unknown)?;
         let mut bounds = target.bounds();
         for items in [&mut bounds.required, &mut bounds.allowed] {
             items.retain(|item| !source.contains_key(item.key));
@@ -416,6 +452,15 @@ impl Episode {
     }
 }
 
+/// A drop of the bucket in the middle of an import.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BucketDrop {
+    None,
+    Planned,
+    /// It was requested, and may still take effect.
+    Unknown,
+}
+
 /// A backup, and the bounds of one bucket in it.
 struct Saved {
     files: Arc<Mutex<Files>>,
@@ -425,9 +470,9 @@ struct Saved {
 }
 
 impl World {
-    fn is_known_to_all(&self, bucket: &BucketName) -> bool {
+    fn holds_in_all_views(&self, condition: impl Fn(&View) -> bool) -> bool {
         let mut members = self.live_members().into_iter();
-        members.all(|node| self.view_of(node).is_some_and(|view| view.buckets.contains_key(bucket)))
+        members.all(|node| self.view_of(node).is_some_and(&condition))
     }
 
     /// Removes a random member as dead, unless a disk has been lost after `since`.

@@ -21,7 +21,7 @@ use stator_client::{
 use stator_core::bucket::{BucketProperties, MutableProperties, PropertyGroup};
 use stator_core::feed::{FeedError, FeedEvent, FeedSpec, FeedStart, Position, Reader};
 use stator_core::membership::admin::{AdminRequest, AdminResponse, ClusterStatus};
-use stator_core::object::BucketName;
+use stator_core::object::{BucketName, ConflictRule};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::copy::{Copied, CopyRequest};
 use stator_core::protocol::query::Query;
@@ -34,7 +34,7 @@ use stator_db::{Error, KeyScan, Mutation, MutationOutcome, Node, Preconditions, 
 use stator_status::cluster::{self, LocalStatus};
 use stator_status::node::Machine;
 use stator_status::{regions, repairs, rescue};
-use stator_tool::cluster::{Attempts, Cluster, Remote, Reply};
+use stator_tool::cluster::{Attempts, Cluster, Horizon, Remote, Reply};
 
 use super::connection::{Connection, Server, busy, problem};
 use super::values;
@@ -51,8 +51,14 @@ impl Connection {
         mutation: Mutation,
         preconditions: Preconditions,
     ) -> Reply<MutationOutcome> {
-        let write = |node: SimulatedNode, key| async move {
-            node.db().write(key, mutation, preconditions).await
+        let period = self.yields_since.map(|since| since.age(self));
+        let write = move |node: SimulatedNode, key| async move {
+            match period {
+                Some(period) => {
+                    node.db().write_yielding(key, mutation, preconditions, period).await
+                }
+                None => node.db().write(key, mutation, preconditions).await,
+            }
         };
         self.write(values::key(name), write).await
     }
@@ -85,18 +91,24 @@ impl Connection {
         .await
     }
 
+    pub(super) async fn drop_bucket(&self, bucket: BucketName) -> Reply<()> {
+        let request = AdminRequest::DropBucket(bucket);
+        self.request(|server| async move { server.admin(request).await.map(drop) }).await
+    }
+
     /// Creates or changes a bucket.
-    pub(super) async fn set_mode(
+    pub(super) async fn configure(
         &self,
         bucket: BucketName,
         n: Option<u8>,
+        conflicts: Option<ConflictRule>,
         mode: Option<QuorumMode>,
     ) -> Reply<()> {
         let quorum = QuorumSettings { mode, ..QuorumSettings::default() };
         let request = AdminRequest::SetBucket {
             bucket,
             n,
-            conflicts: None,
+            conflicts,
             mutable: MutableProperties { quorum, ..MutableProperties::default() },
             groups: mode.iter().map(|_| PropertyGroup::Mode).collect(),
         };
@@ -263,11 +275,15 @@ impl Cluster for Connection {
     }
 
     fn at(&self, endpoint: Endpoint, _cluster: Option<&str>) -> Remote {
-        Remote::new(Self { endpoint, confirms_reads: false, ..self.clone() })
+        Remote::new(Self { endpoint, confirms_reads: false, yields_since: None, ..self.clone() })
     }
 
     fn with_confirmed_reads(&self) -> Remote {
         Remote::new(Self { confirms_reads: true, ..self.clone() })
+    }
+
+    fn yielding(&self, since: Horizon) -> Remote {
+        Remote::new(Self { yields_since: Some(since), ..self.clone() })
     }
 
     async fn overview(&self) -> Reply<ClusterOverview> {
@@ -341,13 +357,15 @@ impl Cluster for Connection {
 
     async fn set_bucket(&self, bucket: &[u8], settings: &BucketSettings) -> Reply<()> {
         assert!(
-            settings.keys().all(|name| name == "quorum"),
-            "episodes set only the mode: {settings:?}"
+            settings.keys().all(|name| name == "quorum" || name == "conflicts"),
+            "episodes set only the mode and the conflict rule: {settings:?}"
         );
         let mode = settings
             .get("quorum")
             .map(|mode| if mode == "strict" { QuorumMode::Strict } else { QuorumMode::Sloppy });
-        self.set_mode(values::bucket(bucket), None, mode).await
+        let conflicts = settings.get("conflicts").filter(|rule| *rule == "lww");
+        let conflicts = conflicts.map(|_| ConflictRule::LastWriteWins);
+        self.configure(values::bucket(bucket), None, conflicts, mode).await
     }
 
     async fn bucket_drops(&self) -> Reply<BTreeMap<Bytes, u64>> {

@@ -10,11 +10,12 @@ use stator_client::{
 };
 use stator_core::object::context::SealedContext;
 use stator_core::object::{BucketName, Key, Metadata, ObjectKey, Value};
-use stator_core::protocol::request::GetResponse;
+use stator_core::protocol::request::{GetResponse, RequestError};
 use stator_core::time::WallTime;
+use stator_core::types::TypeError;
 use stator_db::{Error, Mutation, context};
 
-use super::connection::problem;
+use super::connection::{named_problem, problem};
 
 pub(super) fn bucket(name: &[u8]) -> BucketName {
     BucketName::new(Bytes::copy_from_slice(name)).expect("tools name valid buckets")
@@ -79,6 +80,9 @@ pub(super) fn expiry(expiry: Expiry) -> stator_db::Expiry {
 }
 
 pub(super) fn error(error: &Error, outcome: Outcome) -> ClientError {
+    if let Error::Request(RequestError::Type(TypeError::WrongType { .. })) = error {
+        return named_problem(409, "wrong-type", error.to_string(), outcome);
+    }
     let is_transient = matches!(error, Error::Request(_) | Error::Contended);
     problem(if is_transient { 503 } else { 422 }, error.to_string(), outcome)
 }

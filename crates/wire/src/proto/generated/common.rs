@@ -127,6 +127,8 @@ pub(crate) struct PutRequestMessage {
     pub(crate) is_replacement: bool,
     #[prost(fixed64, optional, tag = "8")]
     pub(crate) max_stamp: ::core::option::Option<u64>,
+    #[prost(fixed64, optional, tag = "9")]
+    pub(crate) yields_since: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct PutResponseMessage {

@@ -134,10 +134,12 @@ proptest! {
     }
 
     #[test]
-    fn stamp_limit_round_trips(mut request in values::put_request(), bits in any::<u64>()) {
-        request.precedence = Precedence::AtMost(Stamp::from_bits(bits));
-        let decoded = PutRequest::try_from(PutRequestMessage::from(&request));
-        prop_assert_eq!(decoded.ok(), Some(request));
+    fn stamp_limits_round_trip(mut request in values::put_request(), bits in any::<u64>()) {
+        for limit in [Precedence::AtMost, Precedence::Yielding] {
+            request.precedence = limit(Stamp::from_bits(bits));
+            let decoded = PutRequest::try_from(PutRequestMessage::from(&request)).ok();
+            prop_assert_eq!(decoded.as_ref(), Some(&request));
+        }
     }
 
     #[test]

@@ -122,6 +122,15 @@ pub(super) fn confirm_header() -> utoipa::openapi::path::Parameter {
     )
 }
 
+fn yield_header() -> utoipa::openapi::path::Parameter {
+    in_header(
+        "Stator-Yield",
+        "For `stator restore`: the write keeps the fields and typed values that exist, and loses to other writes of the last so many seconds.",
+        integer(0),
+        json!(10),
+    )
+}
+
 fn siblings() -> serde_json::Value {
     let version = |value: Option<&str>, counter: u64| {
         json!({
@@ -195,7 +204,7 @@ fn add() -> OperationBuilder {
         base.parameter(parts::bucket()).parameter(parts::key()),
         &["add", "renew"],
     );
-    let add = with_query_params(base, OBJECT_PARAMS);
+    let add = with_query_params(base, OBJECT_PARAMS).parameter(yield_header());
     let sum = ContentBuilder::new().schema(Some(Schema::Object(text()))).example(Some(json!("8")));
     let any = Schema::Object(Object::with_type(SchemaType::AnyValue));
     let value = ContentBuilder::new().schema(Some(any)).example(Some(json!({"visits": 8})));
@@ -247,6 +256,7 @@ fn put() -> OperationBuilder {
                 json!(EXPIRES_EXAMPLE),
             ))
             .parameter(in_header("Stator-Meta-*", META, text(), json!("red")))
+            .parameter(yield_header())
             .response("204", ack_response());
     let put = with_conditions(put);
     let extra_errors: &[Kind] = &[

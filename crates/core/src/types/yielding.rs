@@ -1,0 +1,60 @@
+//! Lets a restore's write lose to the writes that its read has missed (safety rule 24).
+//!
+//! For example, a restore finds no cart, and a client adds a field before the restore writes the same one. The minting
+//! replica leaves out an edit that would replace such a value. It may not have that value yet, so it also dates the write back.
+
+use super::{Change, Edit, Head, member_value};
+use crate::object::{Cell, Entry, ObjectState};
+use crate::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
+
+/// The expiry that marks a typed object until its restore is complete: 9876-05-04T03:02:01Z.
+pub const UNFINISHED: WallTime = WallTime::from_millis(249_499_969_321_000);
+
+/// The stamp of changes that yield to the writes after `since`. `seen` is the newest stamp in their rows.
+pub(crate) fn yielding_stamp<'a>(
+    changes: impl IntoIterator<Item = &'a Change>,
+    since: Stamp,
+    seen: Stamp,
+    wall: WallTime,
+) -> Stamp {
+    let mut edits = changes.into_iter().flat_map(|change| &change.edits);
+    let has_counter = edits.any(|edit| matches!(edit, Edit::Write(_, Cell::Count(_))));
+    // The check of a tally needs to know when the counter was set.
+    let earliest = if has_counter { Stamp::at(wall.before(2 * MAX_CLOCK_SKEW)) } else { since };
+    since.max(earliest).max(seen.next()).next()
+}
+
+impl Change {
+    /// Drops the edits if they would replace a value in `row`, or an expiry that was set after `since`.
+    pub(crate) fn yield_to(&mut self, row: &ObjectState, since: Stamp, wall: WallTime) {
+        let is_overtaken = match (&self.edits[..], self.head_stamps) {
+            ([Edit::Clear(None), Edit::Write(..), ..], Some((floor, _))) => {
+                member_value(row, floor).is_some()
+            }
+            ([Edit::Clear(None), Edit::Write(..), ..], None) => {
+                self.inserted_container().is_none() && has_own_value(row, wall)
+            }
+            ([Edit::Write(None, Cell::Expiry(_))], None) => has_later_expiry(row, since),
+            // A restore puts its plain values with their expiry, so these are a client's.
+            ([Edit::Renew(_)], None) => true,
+            _ => false,
+        };
+        if is_overtaken {
+            self.edits.clear();
+        }
+    }
+}
+
+/// A collection doesn't count, since its head can't tell whether it is empty.
+fn has_own_value(row: &ObjectState, wall: WallTime) -> bool {
+    let head = Head::from_state(row);
+    head.has_plain_value(row, wall)
+        || head.live(wall).is_some_and(|value| value.kind().container().is_none())
+}
+
+fn has_later_expiry(row: &ObjectState, since: Stamp) -> bool {
+    let is_later = |entry: &Entry| {
+        entry.stamp > since && matches!(entry.cell, Cell::Expiry(at) if at != Some(UNFINISHED))
+    };
+    Head::from_state(row).expires_at != Some(UNFINISHED) && row.entries().iter().any(is_later)
+}

@@ -1,0 +1,76 @@
+//! Writes that lose to all recent ones, as those of a restore must (safety rule 24).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use stator_core::access::Denied;
+use stator_core::membership::admin::AdminResult;
+use stator_core::object::{BucketName, ObjectKey};
+use stator_core::protocol::request::{ClientResult, Operation, Precedence};
+use stator_core::ring::view::View;
+use stator_core::time::{Instant, Stamp, WallTime};
+
+use crate::{Db, Error, KeyLock, Mutation, MutationOutcome, Node, Preconditions};
+
+impl Db<'_> {
+    /// Like [`Self::write`], but replaces no value or expiry that was written during the last `period`, unless the context covers it.
+    /// A strong key has conditions for that.
+    pub async fn write_yielding(
+        &self,
+        key: ObjectKey,
+        mutation: Mutation,
+        preconditions: Preconditions,
+        period: Duration,
+    ) -> Result<MutationOutcome, Error> {
+        let node = Yielding { node: self.node, since: Stamp::at(self.now().before(period)) };
+        self.with_node(&node).write(key, mutation, preconditions).await
+    }
+}
+
+/// Gives all puts the precedence [`Precedence::Yielding`].
+struct Yielding<'a> {
+    node: &'a dyn Node,
+    since: Stamp,
+}
+
+impl Node for Yielding<'_> {
+    fn request(&self, mut operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientResult> {
+        if let Operation::Put(put) = &mut operation {
+            put.precedence = Precedence::Yielding(self.since);
+        }
+        self.node.request(operation, timeout)
+    }
+
+    fn unrestricted(&self) -> Option<Box<dyn Node + Send>> {
+        self.node.unrestricted()
+    }
+
+    fn check_value(&self, bucket: &BucketName, bytes: usize) -> Result<(), Denied> {
+        self.node.check_value(bucket, bytes)
+    }
+
+    fn enable_types(&self, timeout: Duration) -> BoxFuture<'_, AdminResult> {
+        self.node.enable_types(timeout)
+    }
+
+    fn lock(&self, key: &ObjectKey, timeout: Duration) -> BoxFuture<'_, Option<KeyLock>> {
+        self.node.lock(key, timeout)
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()> {
+        self.node.sleep(duration)
+    }
+
+    fn view(&self) -> Arc<View> {
+        self.node.view()
+    }
+
+    fn wall_time(&self) -> WallTime {
+        self.node.wall_time()
+    }
+
+    fn instant(&self) -> Instant {
+        self.node.instant()
+    }
+}

@@ -1,0 +1,251 @@
+//! A restore beside clients, whose writes its reads miss.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use stator_client::BucketSettings;
+use stator_core::object::ObjectKey;
+use stator_core::time::WallTime;
+use stator_core::types::{Document, Head, Kind, UNFINISHED, Update};
+use stator_db::{Error, Expiry, Mutation};
+use stator_tool::backup::Archive;
+use stator_tool::backup::format::Backup;
+use stator_tool::restore::{self, Restore, Selector, Totals};
+use stator_tool::writer::Writer;
+
+use super::regions::run_regions;
+use super::tools::{Running, finish, start_backup};
+use super::{Drill, add, in_field, key, run_drill};
+use crate::world::tools::desk::Silent;
+
+const SOURCE: &str = "redis.0";
+
+struct Saved {
+    archive: Arc<dyn Archive>,
+    backup: Backup,
+}
+
+fn back_up(drill: &mut Drill) -> Saved {
+    let archive = drill.world.empty_archive();
+    let backup = start_backup(drill, &archive);
+    let backup = finish(drill, &backup).expect("the cluster is healthy");
+    Saved { archive, backup }
+}
+
+/// Its output is the number of objects that have failed.
+fn start_restore(drill: &mut Drill, saved: &Saved, bucket: &'static str) -> Running<u64> {
+    let restore = Arc::new(Restore {
+        writer: Writer::new(drill.world.remote(0)),
+        overwrite: false,
+        deletes: false,
+        jobs: 1,
+        bucket_renames: [(SOURCE.into(), bucket.into())].into(),
+        dry_run: None,
+    });
+    let archive = Arc::clone(&saved.archive);
+    let backup = saved.backup.clone();
+    drill.world.start_command(async move {
+        let selectors = [Selector::parse(SOURCE.as_ref())];
+        let mut totals = Totals::default();
+        let mut failures = Vec::new();
+        let run = restore::run(
+            &*archive,
+            &backup,
+            &selectors,
+            &restore,
+            &mut totals,
+            &mut failures,
+            |_| Silent,
+        );
+        run.await.expect("the endpoint runs");
+        totals.failed
+    })
+}
+
+fn create_last_write_wins(drill: &mut Drill, bucket: &'static str) {
+    let cluster = drill.world.remote(0);
+    let settings: BucketSettings = [("conflicts".to_owned(), "lww".into())].into_iter().collect();
+    let command = drill
+        .world
+        .start_command(async move { cluster.set_bucket(bucket.as_bytes(), &settings).await });
+    finish(drill, &command).expect("the cluster is healthy");
+}
+
+/// Restores one object again and again. The client's write comes later in each round, until it follows the restore.
+fn race(
+    original: impl Fn(&mut Drill, &ObjectKey),
+    write: impl Fn(&mut Drill, &ObjectKey),
+    check: impl Fn(&mut Drill, &ObjectKey, u64),
+) {
+    run_drill(3, 1, |drill| {
+        original(drill, &key(SOURCE, "object"));
+        let saved = back_up(drill);
+        for millis in 0.. {
+            let bucket = format!("restored-{millis}").leak();
+            create_last_write_wins(drill, bucket);
+            let command = start_restore(drill, &saved, bucket);
+            drill.advance(Duration::from_millis(millis));
+            let has_ended = command.borrow().is_some();
+            let object = key(bucket, "object");
+            write(drill, &object);
+            let failed = finish(drill, &command);
+            println!("after {millis} ms");
+            check(drill, &object, failed);
+            if has_ended {
+                break;
+            }
+        }
+    });
+}
+
+fn read(drill: &mut Drill, key: &ObjectKey, kind: Kind) -> Option<Document> {
+    let key = key.clone();
+    drill.call(2, async move |db| db.document(&key, kind).await).expect("the read succeeds")
+}
+
+fn expiry_of(drill: &mut Drill, key: &ObjectKey) -> Option<WallTime> {
+    let key = key.clone();
+    let row = drill.call(2, async move |db| db.get_row(key).await).expect("the read succeeds");
+    Head::from_state(&row.state).expires_at
+}
+
+fn insertion(member: &'static str) -> Update {
+    Update::Members([(member.into(), true)].into())
+}
+
+fn set_field(text: &'static str) -> Update {
+    in_field(Update::Set(Document::Register(text.into())))
+}
+
+fn map_of(text: &'static str) -> Document {
+    Document::Map([("field".into(), Document::Register(text.into()))].into())
+}
+
+/// A map that takes two requests.
+fn write_large_map(drill: &mut Drill, key: &ObjectKey) {
+    let field = |name: &'static str| {
+        (name.into(), Some(Update::Set(Document::Register(vec![b'v'; 40 << 10].into()))))
+    };
+    drill.update(0, key, Update::Fields(["a", "b"].map(field).into()), Expiry::Never);
+}
+
+#[test]
+fn restore_keeps_member_inserted_meanwhile() {
+    race(
+        |drill, cart| drill.update(0, cart, insertion("old"), Expiry::Never),
+        |drill, cart| drill.update(1, cart, insertion("new"), Expiry::Never),
+        |drill, cart, failed| {
+            let Some(Document::Set(members)) = read(drill, cart, Kind::Set) else {
+                panic!("it is no set")
+            };
+            assert!(members.contains(&b"new"[..]) && failed == 0, "{members:?}");
+        },
+    );
+}
+
+#[test]
+fn restore_keeps_value_put_meanwhile() {
+    race(
+        |drill, key| drill.set(0, key, "old", Expiry::Never),
+        |drill, key| drill.set(1, key, "new", Expiry::Never),
+        |drill, key, failed| assert_eq!((drill.get(2, key).as_deref(), failed), (Ok("new"), 0)),
+    );
+}
+
+#[test]
+fn restore_keeps_field_set_meanwhile() {
+    race(
+        |drill, map| drill.update(0, map, set_field("old"), Expiry::Never),
+        |drill, map| drill.update(1, map, set_field("new"), Expiry::Never),
+        |drill, map, failed| {
+            assert_eq!((read(drill, map, Kind::Map), failed), (Some(map_of("new")), 0));
+        },
+    );
+}
+
+#[test]
+fn restore_keeps_increment_made_meanwhile() {
+    race(
+        |drill, counter| drill.update(0, counter, add(40), Expiry::Never),
+        |drill, counter| drill.update(1, counter, add(1), Expiry::Never),
+        |drill, counter, failed| {
+            let sum = drill.get(2, counter);
+            assert!(matches!((sum.as_deref(), failed), (Ok("1" | "41"), 0)), "{sum:?}");
+        },
+    );
+}
+
+#[test]
+fn restore_keeps_value_of_another_type() {
+    race(
+        |drill, key| {
+            let expiry = Expiry::At(drill.in_seconds(3_600));
+            drill.update(0, key, set_field("old"), expiry);
+        },
+        |drill, key| drill.set(1, key, "new", Expiry::Never),
+        |drill, key, failed| {
+            assert_eq!((drill.get(2, key).as_deref(), failed), (Ok("new"), 0));
+            let key = key.clone();
+            let row =
+                drill.call(2, async move |db| db.get_row(key).await).expect("the read succeeds");
+            let values =
+                row.state.siblings().iter().filter_map(|sibling| sibling.live(WallTime::default()));
+            assert_eq!(
+                values.map(|value| value.metadata.expires_at).collect::<BTreeSet<_>>(),
+                [None].into()
+            );
+        },
+    );
+}
+
+#[test]
+fn restore_keeps_renewal_made_meanwhile() {
+    let later = WallTime::from_millis(UNFINISHED.as_millis() / 2);
+    let expected = std::cell::Cell::new(None);
+    race(
+        write_large_map,
+        |drill, map| match drill.write(1, map, Mutation::Renew(Some(later))) {
+            Ok(()) => expected.set(Some(later)),
+            Err(Error::NotFound) => expected.set(None),
+            Err(error) => panic!("{error}"),
+        },
+        |drill, map, failed| assert_eq!((expiry_of(drill, map), failed), (expected.get(), 0)),
+    );
+}
+
+#[test]
+fn restore_reports_collection_torn_by_a_delete() {
+    let torn = std::cell::Cell::new(0);
+    race(
+        write_large_map,
+        |drill, map| drill.write(1, map, Mutation::Delete).expect("the delete succeeds"),
+        |drill, map, failed| {
+            let is_torn = matches!(read(drill, map, Kind::Map), Some(Document::Map(fields)) if fields.len() < 2);
+            assert!(!is_torn || failed == 1);
+            torn.set(torn.get() + u32::from(is_torn));
+        },
+    );
+    assert!(torn.get() > 0, "some deletes must fall between the parts");
+}
+
+#[test]
+fn restore_in_a_cut_keeps_the_other_regions_writes() {
+    run_regions(&[3, 3], |drill| {
+        drill.set(0, &key(SOURCE, "plain"), "old", Expiry::Never);
+        drill.update(0, &key(SOURCE, "map"), set_field("old"), Expiry::Never);
+        drill.set(0, &key(SOURCE, "untouched"), "old", Expiry::Never);
+        let saved = back_up(drill);
+        create_last_write_wins(drill, "target");
+        drill.split(&[3, 4, 5], 60);
+        drill.set(3, &key("target", "plain"), "new", Expiry::Never);
+        drill.update(3, &key("target", "map"), set_field("new"), Expiry::Never);
+        drill.wait(45);
+        let command = start_restore(drill, &saved, "target");
+        assert_eq!(finish(drill, &command), 0);
+        drill.wait(90);
+        assert_eq!(drill.get(2, &key("target", "plain")).as_deref(), Ok("new"));
+        assert_eq!(read(drill, &key("target", "map"), Kind::Map), Some(map_of("new")));
+        assert_eq!(drill.get(3, &key("target", "untouched")).as_deref(), Ok("old"));
+    });
+}

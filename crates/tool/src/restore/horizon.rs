@@ -1,0 +1,37 @@
+//! Decides which writes a restore must not replace, although its reads may miss them.
+//!
+//! The restore's writes are dated back to this horizon. The backup's own time would be too early: a tombstone that was
+//! collected since may remain on a node that went down at that moment, and would win when the node returns.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use stator_client::Detail;
+use stator_status::survey::ClusterReport;
+
+use crate::backup::format::Backup;
+use crate::cluster::{Horizon, Remote};
+use crate::survey::query_reports;
+
+/// Covers a request's timeout, and a cut that isn't detected yet. A tombstone stays for at least 30 seconds.
+const MARGIN: Duration = Duration::from_secs(10);
+
+pub(super) async fn find(cluster: &Remote, backup: &Backup) -> Horizon {
+    let now = cluster.now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let backup_age = now.saturating_sub(backup.started_at().since_epoch());
+    // The user may not be allowed to see the members' state.
+    let report = query_reports(cluster, Detail::Sums).await.ok();
+    let unseen =
+        report.map_or(Duration::ZERO, |report| oldest_unseen_write(&report, now, backup_age));
+    Horizon::new(&**cluster, unseen + MARGIN)
+}
+
+/// The age of the oldest write that may be only beyond a cut, in another region, or in a hint.
+fn oldest_unseen_write(report: &ClusterReport, now: Duration, backup_age: Duration) -> Duration {
+    let down = report.cluster.members.iter().filter(|member| member.is_down());
+    let silences = down.map(|member| member.silent_ms.map_or(backup_age, Duration::from_millis));
+    let lags = report.regions.iter().filter_map(|region| report.lag_of(region));
+    let hints = report.responses().flat_map(|report| &report.node.hints);
+    let hints = hints.filter_map(|hints| hints.oldest_unix_ms);
+    let hint_ages = hints.map(|stored_at| now.saturating_sub(Duration::from_millis(stored_at)));
+    silences.chain(lags).chain(hint_ages).max().unwrap_or_default()
+}
