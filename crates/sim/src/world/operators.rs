@@ -9,7 +9,7 @@ use stator_core::membership::admin::{
 use stator_core::membership::effect::MembershipInput;
 use stator_core::protocol::store::Keyspace;
 use stator_core::replica::StoreKey;
-use stator_core::ring::{RingVersion, StagedChange, WHOLE_RING, Weight};
+use stator_core::ring::{MAX_REPLICAS, RingVersion, StagedChange, WHOLE_RING, Weight};
 use stator_core::time::Deadline;
 
 use super::World;
@@ -367,6 +367,12 @@ impl World {
             self.execute_action(OperatorAction::Recover);
         }
         if self.has_incomplete_region() {
+            // A cancellation may have brought back more regions than these replicas allow.
+            let max_replicas = MAX_REPLICAS / self.layout.ring.regions.len() as u8;
+            if self.layout.ring.replicas > max_replicas {
+                let change = StagedChange::Replicas(max_replicas);
+                self.execute_action(OperatorAction::Stage { node: WHOLE_RING, change });
+            }
             let change = StagedChange::Rebalance(self.layout.ring.version);
             self.execute_action(OperatorAction::Stage { node: WHOLE_RING, change });
             self.schedule_action(OperatorAction::Commit);

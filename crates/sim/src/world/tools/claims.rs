@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use stator_client::{Detail, HealthState};
+use stator_core::encoded::EncodedState;
+use stator_core::object::ObjectKey;
 use stator_core::ring::RingVersion;
+use stator_core::ring::view::View;
 use stator_core::time::Instant;
 use stator_tool::cluster::Remote;
 use stator_tool::survey::query_reports;
@@ -12,7 +15,7 @@ use stator_tool::verify::{until_safe_to_stop, wait_for_convergence};
 use super::episodes::Episode;
 use crate::event::{DisplayKey, Process};
 use crate::history::CallOutcome;
-use crate::inspect::{covers_write, is_collected, latest_object};
+use crate::inspect::{covers_write, is_collected, latest_hint, latest_object};
 use crate::layout::DEFAULT_REPLICAS;
 use crate::network::Direction;
 use crate::world::World;
@@ -31,6 +34,16 @@ struct Claim {
     started_at: Instant,
     ring: RingVersion,
     min_age: Duration,
+    /// The least `w` of a write that the claim covers.
+    min_copies: u8,
+    /// Whether a write may still lie in a hint in their region.
+    counts_hints: bool,
+}
+
+impl Claim {
+    const fn new(tool: &'static str, started_at: Instant, ring: RingVersion) -> Self {
+        Self { tool, started_at, ring, min_age: Duration::ZERO, min_copies: 1, counts_hints: false }
+    }
 }
 
 /// When `verify` succeeds, every owner has every earlier write.
@@ -39,7 +52,7 @@ pub(super) async fn verify(episode: &Episode) -> Option<()> {
     let started_at = cluster.instant();
     let verdict = wait_for_convergence(&cluster, TIMEOUT).await.ok()?;
     let ring = verdict.is_converged().then_some(RingVersion(verdict.ring_version))?;
-    let claim = Claim { tool: "verify", started_at, ring, min_age: Duration::ZERO };
+    let claim = Claim::new("verify", started_at, ring);
     let each_owner = |world: &World, key| {
         let sites = 0..=world.layout.spare_site();
         sites.flat_map(|site| world.primaries(site, key)).map(|owner| vec![owner]).collect()
@@ -60,7 +73,11 @@ pub(super) async fn status(episode: &Episode) -> Option<()> {
             continue;
         }
         let ring = RingVersion(report.cluster.ring_version);
-        let claim = Claim { tool: "a healthy status", started_at, ring, min_age: MAX_LAG };
+        let claim = Claim {
+            min_age: MAX_LAG,
+            counts_hints: true,
+            ..Claim::new("a healthy status", started_at, ring)
+        };
         let each_region = |world: &World, key| {
             let regions = (0..=world.layout.spare_site()).map(|site| world.primaries(site, key));
             regions.filter(|owners| !owners.is_empty()).collect()
@@ -89,7 +106,8 @@ async fn check_stop(episode: &Episode, cuts: Vec<Cut>) -> Option<()> {
     let dead = episode.terminal.in_world(|world| world.dead_processes()).await;
     let check = until_safe_to_stop(&cluster, &member.id, Duration::ZERO).await.ok()??;
     let ring = check.obstacles.is_empty().then_some(RingVersion(member.ring_version))?;
-    let claim = Claim { tool: "safe-to-stop", started_at, ring, min_age: Duration::ZERO };
+    // The writer of a single copy has accepted that one node's absence hides it.
+    let claim = Claim { min_copies: 2, ..Claim::new("safe-to-stop", started_at, ring) };
     let check = move |world: &mut World| {
         let target = world.layout.nodes.iter().position(|id| id.to_string() == member.id)?;
         let other_owners = |world: &World, key: usize| {
@@ -149,6 +167,11 @@ impl World {
 
     /// Looks for a key whose other two owners in the target's region can't serve it together.
     fn find_lost_quorum(&self, target: usize, outage: &Outage) -> Option<String> {
+        // A node that is dead, or whose region serves no clients, can always be stopped.
+        let is_serving = |view: &View| view.is_in_service(view.region);
+        if !self.nodes[target].is_up() || !self.view_of(target).is_some_and(is_serving) {
+            return None;
+        }
         let still_dead = self.dead_processes();
         let is_dead =
             |node| outage.dead.iter().any(|old| old.node == node && still_dead.contains(old));
@@ -198,16 +221,32 @@ impl World {
         Some(())
     }
 
+    /// A key's hints in a node's region.
+    fn hints_near(&self, node: usize, key: &ObjectKey) -> Vec<EncodedState> {
+        let hints_on = |holder: usize| {
+            let disk = &self.nodes[holder].disk;
+            self.layout.nodes.iter().filter_map(move |&owner| latest_hint(disk, key, owner))
+        };
+        let sites = &self.layout.sites;
+        (0..self.nodes.len())
+            .filter(|&other| sites[other] == sites[node])
+            .flat_map(hints_on)
+            .collect()
+    }
+
     fn find_missing_write(&self, claim: &Claim, key: usize, nodes: &[usize]) -> Option<String> {
         let history = &self.history.keys[key];
         let states =
             nodes.iter().filter_map(|&node| latest_object(&self.nodes[node].disk, &history.name));
-        let states: Vec<_> = states.filter_map(|state| state.decode().ok()).collect();
+        let hints =
+            if claim.counts_hints { self.hints_near(nodes[0], &history.name) } else { Vec::new() };
+        let states: Vec<_> = states.chain(hints).filter_map(|state| state.decode().ok()).collect();
         let (_, write) = history.writes.iter().enumerate().find(|(index, write)| {
             let call = self.history.call(write.call);
             call.outcome == CallOutcome::Done
                 && call.ended_at.is_some_and(|at| at.after(claim.min_age) <= claim.started_at)
                 && write.quorum.dw > 0
+                && write.quorum.w >= claim.min_copies
                 && !write.destroyed
                 && !write.mints.is_empty()
                 && !states.iter().any(|state| covers_write(history, *index, state))

@@ -104,13 +104,16 @@ impl Connection {
         conflicts: Option<ConflictRule>,
         mode: Option<QuorumMode>,
     ) -> Reply<()> {
-        let quorum = QuorumSettings { mode, ..QuorumSettings::default() };
+        // The default quorums don't overlap once the cluster has more than three replicas.
+        let level = (mode == Some(QuorumMode::Strict)).then_some(Level::Quorum);
+        let quorum = QuorumSettings { mode, r: level, w: level, ..QuorumSettings::default() };
+        let groups = [PropertyGroup::Mode, PropertyGroup::Reads, PropertyGroup::Writes];
         let request = AdminRequest::SetBucket {
             bucket,
             n,
             conflicts,
             mutable: MutableProperties { quorum, ..MutableProperties::default() },
-            groups: mode.iter().map(|_| PropertyGroup::Mode).collect(),
+            groups: mode.iter().flat_map(|_| groups).collect(),
         };
         self.request(|server| async move { server.admin(request).await.map(drop) }).await
     }
@@ -357,8 +360,8 @@ impl Cluster for Connection {
 
     async fn set_bucket(&self, bucket: &[u8], settings: &BucketSettings) -> Reply<()> {
         assert!(
-            settings.keys().all(|name| name == "quorum" || name == "conflicts"),
-            "episodes set only the mode and the conflict rule: {settings:?}"
+            settings.keys().all(|name| ["quorum", "r", "w", "conflicts"].contains(&name.as_str())),
+            "episodes set only the quorums and the conflict rule: {settings:?}"
         );
         let mode = settings
             .get("quorum")
