@@ -69,7 +69,7 @@ use crate::hints::HintLimits;
 use crate::identity::{BootNumber, NodeId};
 use crate::object::ObjectKey;
 use crate::object::context::Sealer;
-use crate::peers::delivery::Proposal;
+use crate::peers::delivery::DistantWrite;
 use crate::peers::probes::PROBE_INTERVAL;
 use crate::protocol::changes::CHANGE_RETENTION;
 use crate::protocol::collect::COLLECT_INTERVAL;
@@ -487,9 +487,18 @@ impl Shard {
         if let Some(request) = self.requests.remove(&id) {
             return self.step_machine(id, request, event, env);
         }
-        // The proposer may have ended long before a distant owner responds.
-        if let Event::Response(owner, ShardMessage::PaxosResponse { number, .. }) = event {
-            self.shared.deliveries.end_proposal(Proposal { request: id, number, owner });
+        // A write may have ended long before a distant owner responds.
+        let answered = match event {
+            Event::Response(owner, ShardMessage::PaxosResponse { number, .. }) => {
+                Some((owner, number))
+            }
+            Event::Response(owner, ShardMessage::Replicated { stage: Ok(_), .. }) => {
+                Some((owner, 0))
+            }
+            _ => None,
+        };
+        if let Some((owner, number)) = answered {
+            self.shared.deliveries.unwatch(DistantWrite { request: id, number, owner });
         }
         match self.owner_of(id) {
             Some(IdOwner::Postponed) => self.step_postponed(id, &event, env),

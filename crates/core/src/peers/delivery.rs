@@ -14,8 +14,8 @@ use crate::protocol::message::RequestId;
 use crate::time::Instant;
 use crate::token::Partition;
 
-/// How long an owner in another region may take to answer a strong write.
-const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long an owner in another region may take to answer a watched write.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of states in flight from one shard to a nearby peer.
 const MAX_STATES_IN_FLIGHT: usize = 64;
 /// No more states are sent while this many bytes are in flight from one shard to a peer.
@@ -74,14 +74,15 @@ pub struct Deliveries {
     missed_counts: BTreeMap<NodeId, u64>,
     /// The missed writes that no exchange has made up for yet.
     backlogs: BTreeMap<(Partition, NodeId), Backlog>,
-    /// The strong writes that an owner in another region has not answered, with the time of each.
-    proposals: BTreeMap<Proposal, (Partition, Instant)>,
+    /// The strong and confirmed writes that an owner in another region has not answered, with the time of each.
+    watched: BTreeMap<DistantWrite, (Partition, Instant)>,
 }
 
-/// A proposer's request to one owner.
+/// A write that a request has sent to one owner in another region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Proposal {
+pub struct DistantWrite {
     pub request: RequestId,
+    /// Tells the messages of a strong write apart. 0 for a put.
     pub number: u64,
     pub owner: NodeId,
 }
@@ -155,22 +156,21 @@ impl Deliveries {
         *backlog = Backlog { since: backlog.since.min(written_at), until: now };
     }
 
-    /// Watches a strong write to another region. A majority may decide it without that region.
-    pub fn start_proposal(&mut self, proposal: Proposal, partition: Partition, now: Instant) {
-        self.proposals.entry(proposal).or_insert((partition, now));
+    /// Watches a write to another region, since its request may end without that owner.
+    pub fn watch(&mut self, write: DistantWrite, partition: Partition, now: Instant) {
+        self.watched.entry(write).or_insert((partition, now));
     }
 
-    pub fn end_proposal(&mut self, proposal: Proposal) {
-        self.proposals.remove(&proposal);
+    pub fn unwatch(&mut self, write: DistantWrite) {
+        self.watched.remove(&write);
     }
 
-    /// Counts the unanswered strong writes as missed.
-    pub fn expire_proposals(&mut self, now: Instant) {
-        let is_late =
-            |_: &_, (_, sent_at): &mut (_, Instant)| now.since(*sent_at) >= PROPOSAL_TIMEOUT;
-        let late: Vec<_> = self.proposals.extract_if(.., is_late).collect();
-        for (proposal, (partition, sent_at)) in late {
-            self.record_missed((partition, proposal.owner), sent_at, now);
+    /// Counts the unanswered watched writes as missed.
+    pub fn expire_watched(&mut self, now: Instant) {
+        let is_late = |_: &_, (_, sent_at): &mut (_, Instant)| now.since(*sent_at) >= WATCH_TIMEOUT;
+        let late: Vec<_> = self.watched.extract_if(.., is_late).collect();
+        for (write, (partition, sent_at)) in late {
+            self.record_missed((partition, write.owner), sent_at, now);
         }
     }
 
@@ -193,9 +193,8 @@ impl Deliveries {
         let missed = self.backlogs.iter().map(|(&(_, primary), backlog)| (primary, backlog.since));
         let in_flight =
             self.in_flight.values().filter(|delivery| delivery.reason == DeliveryReason::Region);
-        let proposed =
-            self.proposals.iter().map(|(proposal, &(_, sent_at))| (proposal.owner, sent_at));
-        missed.chain(in_flight.map(|delivery| (delivery.to, delivery.sent_at))).chain(proposed)
+        let watched = self.watched.iter().map(|(write, &(_, sent_at))| (write.owner, sent_at));
+        missed.chain(in_flight.map(|delivery| (delivery.to, delivery.sent_at))).chain(watched)
     }
 
     /// Takes the pairs that need an exchange because of missed writes.

@@ -24,7 +24,7 @@ use crate::coordinator::RequestInfo;
 use crate::identity::NodeId;
 use crate::object::{Ballot, ObjectKey, WriteId};
 use crate::peers::RequestKind;
-use crate::peers::delivery::Proposal;
+use crate::peers::delivery::DistantWrite;
 use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::message::{RequestId, ShardMessage};
 use crate::protocol::request::{RequestError, StrongOutcome, StrongRequest};
@@ -358,8 +358,8 @@ impl StrongKeys {
                 if matches!(body, strong::PaxosRequest::Accept { .. })
                     && cx.view.is_in_other_region(node)
                 {
-                    let proposal = Proposal { request, number: id, owner: node };
-                    cx.deliveries.start_proposal(proposal, partition, cx.now.instant);
+                    let write = DistantWrite { request, number: id, owner: node };
+                    cx.deliveries.watch(write, partition, cx.now.instant);
                 }
                 let message = ShardMessage::Paxos {
                     request,

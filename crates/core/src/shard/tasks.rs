@@ -219,7 +219,7 @@ impl Tasks {
     /// Starts the tasks that are due, as capacity allows.
     pub(super) fn start_due(&mut self, cx: &mut StepContext<'_>) {
         self.mark_silent_peers(cx);
-        cx.deliveries.expire_proposals(cx.now.instant);
+        cx.deliveries.expire_watched(cx.now.instant);
         for (partition, primary) in cx.deliveries.take_missed() {
             // A fallback has nothing to compare. Its hint reaches an owner, whose regular exchanges pass it on.
             if cx.view.is_replica(partition) {
