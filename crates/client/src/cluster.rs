@@ -19,7 +19,7 @@ use crate::transport::{Call, Client, SERVER_TIMEOUT};
 
 pub use attention::needing_attention;
 pub use availability::{AvailabilityDocument, BrokenLinkDocument};
-pub use health::{Health, HealthState};
+pub use health::{Health, HealthState, MAX_REGION_LAG};
 pub use regions::RegionDocument;
 pub use repairs::RepairsDocument;
 

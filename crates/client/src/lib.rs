@@ -71,7 +71,7 @@ pub use changes::{ChangeEvent, ChangeStream, ChangesQuery, MemberEvent, MemberSt
 pub use cluster::{
     AvailabilityDocument, BrokenLinkDocument, CancellationDocument, ClusterDocument,
     ClusterOverview, Committed, EnduresDocument, Health, HealthState, LossesDocument,
-    MemberDocument, PlanChange, PlanDocument, PlanMember, PlanMove, RegionDocument,
+    MAX_REGION_LAG, MemberDocument, PlanChange, PlanDocument, PlanMember, PlanMove, RegionDocument,
     RepairsDocument, StageRequest, TransitionDocument, needing_attention,
 };
 pub use credentials::Credentials;

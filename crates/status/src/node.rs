@@ -59,7 +59,7 @@ pub fn report(
     report.disk_stalled = machine.is_disk_stalled;
     report.lagging_clocks = view.lagging_clocks().map(|member| member.name.clone()).collect();
     report.silent_peers = silent.map(|member| member.id.to_string()).collect();
-    report.region_lags_ms = region_lags(view, &status.total, machine.uptime);
+    report.region_lags_ms = region_lags(view, &status.total, members, machine.uptime);
     report.lost_partitions = lost_partitions(status);
     report.lost_choices = lost_choices(view);
     report.refuses_expired_keys = view.refuses_expired_keys();
@@ -72,10 +72,19 @@ pub fn report(
     report
 }
 
-fn region_lags(view: &View, shards: &ShardStatus, uptime: Duration) -> BTreeMap<String, u64> {
+/// Leaves out a region that the node has not heard since its start, which has erased its backlog.
+fn region_lags(
+    view: &View,
+    shards: &ShardStatus,
+    members: &[MemberStatus],
+    uptime: Duration,
+) -> BTreeMap<String, u64> {
     let now = Instant::default().after(uptime);
     let lags = shards.regions.iter().filter_map(|(&region, status)| {
-        let name = view.ring.as_ref()?.region_name(region)?;
+        let ring = view.ring.as_ref()?;
+        let mut heard = members.iter().filter(|member| member.silent_for.is_some());
+        let is_heard = heard.any(|member| ring.region_of(member.id) == Some(region));
+        let name = ring.region_name(region).filter(|_| is_heard)?;
         let lag = status.behind_since.map_or(Duration::ZERO, |since| now.since(since));
         Some((name.to_owned(), lag.as_millis() as u64))
     });

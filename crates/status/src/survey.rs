@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use stator_client::{
-    AvailabilityDocument, ClusterDocument, Health, MemberDocument, NodeDocument, NodeReport,
-    RegionDocument,
+    AvailabilityDocument, ClusterDocument, Health, MAX_REGION_LAG, MemberDocument, NodeDocument,
+    NodeReport, RegionDocument,
 };
 
 /// The responses of all members.
@@ -67,14 +67,20 @@ impl ClusterReport {
             .with_losses(self.responses())
     }
 
-    /// The age of the oldest write that a region may lack, or `None` if no node of another region knows that.
+    /// The age of the oldest write that a region may lack. A short lag is known only if all members of the other regions
+    /// report it.
     pub fn lag_of(&self, region: &RegionDocument) -> Option<Duration> {
-        let lags = self.responses().filter_map(|report| report.region_lags_ms.get(&region.name));
-        let lag = Duration::from_millis(*lags.max()?);
-        // A node that has restarted during a cut has forgotten its backlog.
-        let is_reachable =
-            self.cluster.members.iter().any(|member| region.contains(member) && !member.is_down());
-        (is_reachable || !lag.is_zero()).then_some(lag)
+        let others =
+            self.regions.iter().filter(|other| other.in_service && other.name != region.name);
+        let sources = self.nodes.iter().filter(|node| {
+            !node.member.is_joining()
+                && !node.member.is_removed()
+                && others.clone().any(|other| other.contains(&node.member))
+        });
+        let mut lags =
+            sources.map(|node| node.response.as_ref().ok()?.region_lags_ms.get(&region.name));
+        let lag = Duration::from_millis(*lags.clone().flatten().max()?);
+        (lag > MAX_REGION_LAG || lags.all(|lag| lag.is_some())).then_some(lag)
     }
 }
 

@@ -71,10 +71,18 @@ impl MachineFault {
 }
 
 fn faults_in(reports: &[&NodeReport], members: &[MemberDocument]) -> Vec<MachineFault> {
-    let lagging: BTreeSet<&String> =
-        reports.iter().flat_map(|report| &report.lagging_clocks).collect();
+    let member = |name: &String| members.iter().find(|member| member.name == *name);
+    // A node can't measure a clock beyond a cut, and the status names the cut anyway.
+    let is_cut_off = |report: &NodeReport, name| {
+        member(name)
+            .is_some_and(|member| !member.is_down() && report.silent_peers.contains(&member.id))
+    };
+    let lagging: BTreeSet<&String> = reports
+        .iter()
+        .flat_map(|report| report.lagging_clocks.iter().filter(|name| !is_cut_off(report, name)))
+        .collect();
     let lagging = lagging.into_iter().map(|node| {
-        let is_down = members.iter().any(|member| member.name == *node && member.is_down());
+        let is_down = member(node).is_some_and(MemberDocument::is_down);
         MachineFault::LaggingClock { node: node.clone(), is_down }
     });
     reports.iter().copied().flat_map(MachineFault::from_report).chain(lagging).collect()
@@ -114,6 +122,15 @@ mod tests {
             assert_eq!(faults.len(), 1);
             assert_eq!(faults[0].advice().contains("NTP"), mentions_ntp);
         }
+    }
+
+    #[test]
+    fn clock_beyond_a_cut_is_no_fault() {
+        let report =
+            json!({ "name": "n1", "id": "1", "lagging_clocks": ["n3"], "silent_peers": ["3"] });
+        let report: NodeReport = serde_json::from_value(report).expect("a report");
+        let member = serde_json::from_value(json!({ "name": "n3", "id": "3", "state": "up" }));
+        assert!(faults_in(&[&report], &[member.expect("a member")]).is_empty());
     }
 
     #[test]

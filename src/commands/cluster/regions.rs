@@ -83,7 +83,7 @@ impl Region {
         match self.lag_ms {
             _ if !self.document.in_service => format!("region {name} (not in service)"),
             Some(millis) => format!("region {name} (lag {:.1} s)", millis as f64 / 1e3),
-            None => format!("region {name}"),
+            None => format!("region {name} (lag unknown)"),
         }
     }
 }

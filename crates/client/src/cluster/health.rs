@@ -24,7 +24,7 @@ const QUORUM: usize = 2;
 /// their names.
 const MAX_NAMED_NODES: usize = 2;
 /// A region that lacks older writes than this is not fully replicated.
-const MAX_REGION_LAG: Duration = Duration::from_secs(5);
+pub const MAX_REGION_LAG: Duration = Duration::from_secs(5);
 
 /// A cluster's health. Displays as a one-line summary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -76,7 +76,7 @@ fn regions(report: &ClusterReport) -> Markup {
                         li {
                             strong { (region.name) } ": " (up.count()) " of " (region.members.len()) " nodes are up"
                             @if !region.in_service { ", not in service" }
-                            @if let Some(lag) = report.lag_of(region) { ", lag " (format!("{:.1} s", lag.as_secs_f64())) }
+                            @if let Some(lag) = report.lag_of(region) { ", lag " (format!("{:.1} s", lag.as_secs_f64())) } @else { ", lag unknown" }
                         }
                     }
                 }
