@@ -153,7 +153,8 @@ fn complete_copies<'a>(
             .iter()
             .any(|(node, replica)| node == name && replica.counts && replica.set_aside == 0)
     };
-    longest.iter().map(String::as_str).filter(is_confirmed).collect()
+    // A member beyond a cut may still respond over HTTP.
+    longest.iter().map(String::as_str).filter(|name| is_confirmed(name) && !is_down(name)).collect()
 }
 
 /// The reasons not to stop a member now.
@@ -170,8 +171,10 @@ pub fn obstacles(report: &ClusterReport, target: &MemberDocument) -> Vec<Obstacl
     obstacles.extend(newer.map(|(name, _)| Obstacle::StaleRing { newer_at: name.to_owned() }));
     let has_target = |region: &&RegionDocument| region.in_service && region.contains(target);
     let region = survey.regions.iter().find(has_target).filter(|_| survey.regions.len() > 1);
-    let in_region = region.and_then(|region| too_few_copies(survey, target, Some(region)));
-    obstacles.extend(in_region.or_else(|| too_few_copies(survey, target, None)));
+    let own_report = report.responses().find(|report| report.node.id == target.id);
+    let unheard = own_report.map_or(&[][..], |report| &report.silent_peers);
+    let in_region = region.and_then(|region| too_few_copies(survey, target, unheard, Some(region)));
+    obstacles.extend(in_region.or_else(|| too_few_copies(survey, target, unheard, None)));
     let target_node = survey.nodes.iter().find(|node| node.member.id == target.id);
     let cause =
         target_node.and_then(|node| node.response.as_ref().err()).filter(|_| target.is_up());
@@ -198,10 +201,11 @@ pub fn obstacles(report: &ClusterReport, target: &MemberDocument) -> Vec<Obstacl
     obstacles
 }
 
-/// Checks for a majority of the owners in `region`, or of all owners.
+/// Checks for a majority of the owners in `region`, or of all owners. `unheard` has the ids of the target's silent peers.
 fn too_few_copies(
     survey: &Survey,
     target: &MemberDocument,
+    unheard: &[String],
     region: Option<&RegionDocument>,
 ) -> Option<Obstacle> {
     // Strong keys that have lost their majority to another region's outage can't lose it again.
@@ -209,6 +213,11 @@ fn too_few_copies(
     // A running member without a report may be the owner that completes a majority.
     let is_unqueried = |node: &&SurveyEntry| node.member.is_up() && node.response.is_err();
     let unqueried = survey.nodes.iter().filter(is_unqueried).count();
+    let is_cut_off = |name: &str| {
+        let mut members = survey.cluster.members.iter();
+        members
+            .any(|member| member.name == name && member.is_down() && unheard.contains(&member.id))
+    };
     let mut partitions = 0;
     let mut worst: Option<(usize, usize)> = None;
     let mut lagging: BTreeSet<&str> = BTreeSet::new();
@@ -229,7 +238,8 @@ fn too_few_copies(
         let needed = wanted.max(replicas.len()) / 2 + 1;
         let remaining =
             in_sync.iter().filter(|node| **node != target.name && is_counted(node)).count();
-        let has_majority_now = replicas.len() + unqueried >= needed;
+        let has_majority_now =
+            owners().filter(|node| !is_cut_off(node)).count() + unqueried >= needed;
         if remaining < needed && (has_majority_now || !ignores_lost_majorities) {
             partitions += 1;
             worst = Some(worst.map_or((remaining, needed), |worst| worst.min((remaining, needed))));

@@ -198,3 +198,30 @@ fn region_that_is_away_blocks_only_a_stop_that_costs_a_majority() {
         "a member that can't be queried may be the fourth of seven"
     );
 }
+
+#[test]
+fn member_beyond_a_cut_is_no_copy_although_it_responds() {
+    let mut survey = survey([Some(replica(ALL)), Some(replica(ALL)), Some(replica(ALL))]);
+    survey.cluster.members[2].state = "down".to_owned();
+    assert!(obstacle_messages(&survey, "n2")[0].ends_with("n3 is down for 1m 5s"));
+}
+
+#[test]
+fn region_beyond_a_cut_gives_no_majority_although_it_responds() {
+    let replica = |in_sync| Some(PartitionDocument { wanted: 6, ..replica(in_sync) });
+    let mut survey = survey([replica(ALL), replica(ALL), replica(ALL)]);
+    let far = serde_json::json!({ "name": "far", "id": "far", "state": "down" });
+    let member: MemberDocument = serde_json::from_value(far).expect("a member");
+    survey.cluster.members.push(member.clone());
+    let partitions = replica(&["far"]).into_iter().collect();
+    let response = survey.nodes[0].response.clone().map(|node| NodeDocument { partitions, ..node });
+    survey.nodes.push(SurveyEntry { member, response });
+    let region = |name, members| serde_json::json!({ "name": name, "members": members, "replicas": 3, "in_service": true, "is_local": false });
+    let regions = serde_json::json!([region("eu", ALL), region("us", &["far"])]);
+    survey.regions = serde_json::from_value(regions).expect("regions");
+    let mut report = with_machines(&survey);
+    let target = &survey.cluster.members[1];
+    assert_eq!(obstacles(&report, target).len(), 1, "n2 still forms a majority with it");
+    report.nodes[1].response.as_mut().expect("it is up").silent_peers = vec!["far".to_owned()];
+    assert_eq!(obstacles(&report, target), []);
+}
