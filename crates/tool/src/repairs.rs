@@ -1,27 +1,67 @@
 //! Waits until the owners have all acknowledged writes. The feed shows a write that lies in a hint, or that a
 //! returning owner has missed, only after its repair.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use stator_client::human::name_list;
-use stator_client::{ClientError, Detail, MemberDocument, RepairsDocument};
+use stator_client::{ClientError, Detail, MAX_REGION_LAG, MemberDocument, RepairsDocument};
 
 use crate::cluster::Remote;
 use crate::failure::Failure;
 use crate::import::is_denied;
 use crate::progress::Progress;
-use crate::survey::query_status;
-use crate::verify::wait_for_convergence;
+use crate::survey::{query_reports_through, query_status};
+use crate::verify::{wait_for_complete_partitions, wait_for_convergence};
 
 const TIMEOUT: Duration = Duration::from_mins(2);
 /// Long enough to detect that a member which doesn't respond is down.
 const UNKNOWN_TIMEOUT: Duration = Duration::from_secs(30);
-const EXPORT_TIMEOUT: Duration = Duration::from_secs(30);
+const EXPORT_TIMEOUT: Duration = Duration::from_mins(1);
+const DEFAULT_WRITE_QUORUM: usize = 2;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const SKIP_ADVICE: &str = "once `stator verify` succeeds, run the copy again with --skip-repairs";
 
+/// Returns once a read quorum finds every earlier write that a running member has. The output names the other members.
+pub(crate) async fn wait(
+    client: &Remote,
+    progress: &impl Progress,
+) -> Result<BTreeSet<String>, Failure> {
+    let mut down = down_members(client).await?;
+    loop {
+        wait_for_members(client, progress).await?;
+        if !down.is_empty() || !down_members(client).await?.is_empty() {
+            wait_for_owners(client, progress).await?;
+        }
+        let before = std::mem::replace(&mut down, down_members(client).await?);
+        // A member that has returned meanwhile may have hints.
+        if before.is_subset(&down) {
+            return Ok(down);
+        }
+    }
+}
+
+async fn down_members(client: &Remote) -> Result<BTreeSet<String>, ClientError> {
+    let members = client.retry(|| client.members()).await?;
+    Ok(members.into_iter().filter(MemberDocument::is_down).map(|member| member.name).collect())
+}
+
+async fn wait_for_owners(client: &Remote, progress: &impl Progress) -> Result<(), Failure> {
+    // For example, two fallbacks have taken a write, and one is down. The other's hint has reached only one owner.
+    progress.note("waiting until the running owners agree, since a member is down");
+    match wait_for_complete_partitions(client, TIMEOUT).await {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(unchecked("a member is down, and the others still differ")),
+        Err(error) if is_denied(&error) => {
+            progress.warn("a member is down, so some recent writes may be left out: only a user with the monitor permission can check that");
+            Ok(())
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
 /// Returns once each running member has been seen without pending repairs.
-pub(crate) async fn wait(client: &Remote, progress: &impl Progress) -> Result<(), Failure> {
+async fn wait_for_members(client: &Remote, progress: &impl Progress) -> Result<(), Failure> {
     let started = client.instant();
     let mut remaining = None;
     loop {
@@ -59,13 +99,25 @@ pub(crate) async fn wait(client: &Remote, progress: &impl Progress) -> Result<()
 
 /// Waits before an export. That is of use even without some writes, so this only warns.
 pub async fn wait_or_warn(client: &Remote, progress: &impl Progress) {
-    let is_pending = match client.timeout(EXPORT_TIMEOUT, wait(client, progress)).await {
-        Some(result) => result.is_err(),
-        None => true,
+    let gap = match client.timeout(EXPORT_TIMEOUT, wait(client, progress)).await {
+        None | Some(Err(_)) => "writes that still lie in hints".to_owned(),
+        Some(Ok(down)) if down.len() >= DEFAULT_WRITE_QUORUM => {
+            format!("writes that only {} have", name_list(down))
+        }
+        Some(Ok(_)) if lags_behind(client).await => "recent writes of other regions".to_owned(),
+        Some(Ok(_)) => return,
     };
-    if is_pending {
-        progress.warn("the export may lack writes that still lie in hints: once `stator verify` succeeds, run it again");
-    }
+    progress
+        .warn(&format!("the export may lack {gap}: once `stator verify` succeeds, run it again"));
+}
+
+/// Whether this region may lack writes that others took some seconds ago. A user who may not see that isn't warned.
+async fn lags_behind(client: &Remote) -> bool {
+    let Ok(report) = query_reports_through(client).await else { return false };
+    let in_service = || report.regions.iter().filter(|region| region.in_service);
+    let mut local = in_service().filter(|region| region.is_local);
+    in_service().count() > 1
+        && local.any(|region| report.lag_of(region).is_none_or(|lag| lag > MAX_REGION_LAG))
 }
 
 /// Waits until this region has the earlier writes of all others, since the feed covers only one region.

@@ -21,7 +21,7 @@ use stator_core::time::Instant;
 use stator_status::survey::{Survey, SurveyEntry};
 
 use crate::cluster::Remote;
-use crate::survey::{query_all, query_status};
+use crate::survey::{query_all, query_reports_through, query_status};
 
 pub use reason::Reason;
 pub use safe_to_stop::{Obstacle, obstacles, until_safe_to_stop};
@@ -88,6 +88,30 @@ pub async fn wait_for_convergence(
                 Err(_) => client.sleep(POLL_INTERVAL).await,
             }
         };
+    }
+}
+
+/// Waits until each partition whose owners all respond was seen in agreement. Returns `false` after `timeout`.
+pub(crate) async fn wait_for_complete_partitions(
+    client: &Remote,
+    timeout: Duration,
+) -> Result<bool, ClientError> {
+    let started_at = client.instant();
+    let mut in_sync = BTreeSet::new();
+    loop {
+        let age = client.elapsed(started_at);
+        let survey = Survey::from(client.retry(|| query_reports_through(client)).await?);
+        let mut reports = partition_reports(&survey);
+        reports.retain(|_, replicas| replicas.len() as u64 >= replicas[0].1.wanted);
+        let agreeing = reports
+            .iter()
+            .filter(|(_, replicas)| roots_match(replicas) || recently_compared(replicas, age));
+        in_sync.extend(agreeing.map(|(partition, _)| *partition));
+        let is_done = reports.keys().all(|partition| in_sync.contains(partition));
+        if is_done || age >= timeout {
+            return Ok(is_done);
+        }
+        client.sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -43,7 +43,7 @@ fn cut_off(drill: &mut Drill, site: Site, seconds: u64) {
     drill.split(&drill.world.nodes_at(site), seconds);
 }
 
-fn two_regions() -> QuorumSettings {
+pub(super) fn two_regions() -> QuorumSettings {
     QuorumSettings { region_confirms: Some(Level::Count(2)), ..QuorumSettings::default() }
 }
 

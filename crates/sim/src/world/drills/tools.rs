@@ -5,17 +5,21 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use stator_client::{Detail, HealthState};
 use stator_core::ring::StagedChange;
 use stator_db::Expiry;
 use stator_tool::backup::format::Backup;
 use stator_tool::backup::{Archive, BackupJob, save};
+use stator_tool::progress::Progress;
 use stator_tool::survey::query_reports;
-use stator_tool::{failure::Failure, rescue};
+use stator_tool::{failure::Failure, repairs, rescue};
 
-use super::regions::run_regions;
+use super::regions::{run_regions, two_regions};
 use super::rescue::{with_one_replica, write_alone};
 use super::{Drill, key, run_drill};
+use crate::inspect::durable_object;
+use crate::world::tools::desk::Silent;
 
 pub(super) type Running<T> = Rc<RefCell<Option<T>>>;
 
@@ -47,6 +51,65 @@ fn backup_survives_loss_of_initial_node() {
         drill.start(&[1, 2]);
         let backup = finish(drill, &backup).expect("two copies are enough");
         assert_eq!(backup.contents().map(|contents| contents.objects()), Some(1));
+    });
+}
+
+#[test]
+fn export_waits_for_a_write_whose_second_hint_is_on_a_dead_node() {
+    run_drill(5, 1, |drill| {
+        let cart = key("default", "cart");
+        let nodes = drill.nodes_for(&cart);
+        drill.split(&nodes[3..], 40);
+        drill.wait(30);
+        drill.set(nodes[3], &cart, "milk", Expiry::Never);
+        drill.kill(&nodes[4..]);
+        drill.wait_until(|world| {
+            nodes[..3].iter().any(|&node| durable_object(&world.nodes[node].disk, &cart).is_some())
+        });
+        let cluster = drill.world.remote(nodes[0]);
+        let command = drill
+            .world
+            .start_command(async move { repairs::wait_or_warn(&cluster, &Silent).await });
+        finish(drill, &command);
+        assert!(nodes[..3].iter().filter(|&&node| drill.stores(node, &cart)).count() >= 2);
+    });
+}
+
+#[derive(Clone, Default)]
+struct Warnings(Arc<Mutex<Vec<String>>>);
+
+impl Progress for Warnings {
+    fn advance(&self, _: u64) {}
+    fn failed(&self, _: &str, _: &str) {}
+    fn note(&self, _: &str) {}
+    fn warn(&self, text: &str) {
+        self.0.lock().push(text.to_owned());
+    }
+}
+
+fn export_warnings(drill: &mut Drill) -> String {
+    let cluster = drill.world.remote(0);
+    let command = drill.world.start_command(async move {
+        let warnings = Warnings::default();
+        repairs::wait_or_warn(&cluster, &warnings).await;
+        warnings.0.lock().concat()
+    });
+    finish(drill, &command)
+}
+
+#[test]
+fn export_warns_of_writes_beyond_a_split() {
+    run_regions(&[5, 3], |drill| {
+        drill.wait(30);
+        assert_eq!(export_warnings(drill), "");
+        drill.split(&[3, 4], 40);
+        drill.wait(30);
+        assert!(export_warnings(drill).contains("writes that only n4 and n5 have"));
+        drill.wait(90);
+        drill.split(&[5, 6, 7], 40);
+        drill.set(5, &key("default", "cart"), "milk", Expiry::Never);
+        drill.wait(10);
+        assert!(export_warnings(drill).contains("recent writes of other regions"));
     });
 }
 
@@ -93,27 +156,68 @@ fn rescued_rows_keep_their_order() {
     }
 }
 
+/// The state of the cluster, and the longest lag that is known.
+fn status(drill: &mut Drill) -> (HealthState, Option<Duration>) {
+    let cluster = drill.world.remote(0);
+    let command =
+        drill.world.start_command(async move { query_reports(&cluster, Detail::Sums).await });
+    let report = finish(drill, &command).expect("the node runs");
+    let lag = report.regions.iter().filter_map(|region| report.lag_of(region)).max();
+    (report.health(None, None).state, lag)
+}
+
+#[test]
+fn region_that_lacks_a_confirmed_write_lags() {
+    run_regions(&[3, 3, 3], |drill| {
+        drill.wait(30);
+        assert_eq!(status(drill), (HealthState::Healthy, Some(Duration::ZERO)));
+        // Their connections stay open, so the put finds no fault.
+        (6..9).for_each(|node| drill.world.pause_for(node, Duration::from_secs(15)));
+        let put = drill.call(0, async |db| {
+            db.with_quorum(two_regions())
+                .set(key("default", "cart"), "milk".into(), Expiry::Never)
+                .await
+        });
+        put.expect("two regions are connected");
+        drill.wait(6);
+        assert!(status(drill).1 >= Some(Duration::from_secs(6)));
+        drill.wait(90);
+        assert_eq!(status(drill), (HealthState::Healthy, Some(Duration::ZERO)));
+    });
+}
+
+#[test]
+fn lag_is_unknown_after_restarts_in_a_cut() {
+    run_regions(&[3, 3], |drill| {
+        drill.wait(30);
+        drill.split(&[3, 4, 5], 100);
+        drill.set(0, &key("default", "cart"), "milk", Expiry::Never);
+        drill.wait(30);
+        drill.kill(&[0, 1, 2]);
+        drill.start(&[0, 1, 2]);
+        drill.wait(30);
+        drill.set(0, &key("default", "list"), "eggs", Expiry::Never);
+        drill.wait(2);
+        let lag = status(drill).1;
+        assert!(
+            lag.is_none_or(|lag| lag.is_zero()),
+            "only the first region's lag is known: {lag:?}"
+        );
+    });
+}
+
 #[test]
 fn region_that_lacks_a_strong_write_lags() {
     run_regions(&[3, 3, 3], |drill| {
-        let status = |drill: &mut Drill| {
-            let cluster = drill.world.remote(0);
-            let command = drill
-                .world
-                .start_command(async move { query_reports(&cluster, Detail::Sums).await });
-            let report = finish(drill, &command).expect("the node runs");
-            let lag = report.regions.iter().filter_map(|region| report.lag_of(region)).max();
-            (report.health(None, None).state, lag.expect("there are other regions"))
-        };
         let lock = key("strong.locks", "lock");
         drill.set(0, &lock, "first", Expiry::Never);
         drill.wait(30);
-        assert_eq!(status(drill), (HealthState::Healthy, Duration::ZERO));
+        assert_eq!(status(drill), (HealthState::Healthy, Some(Duration::ZERO)));
         drill.split(&[6, 7, 8], 20);
         drill.set(0, &lock, "second", Expiry::Never);
         drill.wait(10);
-        assert!(status(drill).1 >= Duration::from_secs(10));
+        assert!(status(drill).1 >= Some(Duration::from_secs(10)));
         drill.wait(90);
-        assert_eq!(status(drill), (HealthState::Healthy, Duration::ZERO));
+        assert_eq!(status(drill), (HealthState::Healthy, Some(Duration::ZERO)));
     });
 }
