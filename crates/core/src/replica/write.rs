@@ -173,7 +173,10 @@ impl Write<'_> {
                 let minter = Minter { next_dot: mint, stamp, wall, is_fallback: self.is_fallback };
                 let fallback_time = self.is_fallback.then(|| self.undisputed_time.unwrap_or(wall));
                 let has_marks = self.format >= DataFormat::THIRD && change.head_stamps.is_none();
-                let marks = has_marks.then(|| ExpiryMarks::before_write(&state, fallback_time));
+                let is_restore = matches!(self.precedence, Precedence::Yielding(_));
+                let marks = has_marks.then(|| {
+                    ExpiryMarks::before_write(&state, fallback_time).for_restore(is_restore)
+                });
                 return apply_typed(&change, self.rule, marks, state, minter);
             }
         };

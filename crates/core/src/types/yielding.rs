@@ -3,12 +3,17 @@
 //! For example, a restore finds no cart, and a client adds a field before the restore writes the same one. The minting
 //! replica leaves out an edit that would replace such a value. It may not have that value yet, so it also dates the write back.
 
+use std::time::Duration;
+
 use super::{Change, Edit, Head, member_value};
 use crate::object::{Cell, Entry, ObjectState};
 use crate::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
 
 /// The expiry that marks a typed object until its restore is complete: 9876-05-04T03:02:01Z.
 pub const UNFINISHED: WallTime = WallTime::from_millis(249_499_969_321_000);
+
+/// Lets the last renewal win over the mark of a repeated insertion, although each request names the same time a little differently.
+const RENEWAL_LEAD: Duration = Duration::from_secs(5);
 
 /// The stamp of changes that yield to the writes after `since`. `seen` is the newest stamp in their rows.
 pub(crate) fn yielding_stamp<'a>(
@@ -17,11 +22,19 @@ pub(crate) fn yielding_stamp<'a>(
     seen: Stamp,
     wall: WallTime,
 ) -> Stamp {
-    let mut edits = changes.into_iter().flat_map(|change| &change.edits);
-    let has_counter = edits.any(|edit| matches!(edit, Edit::Write(_, Cell::Count(_))));
-    // The check of a tally needs to know when the counter was set.
-    let earliest = if has_counter { Stamp::at(wall.before(2 * MAX_CLOCK_SKEW)) } else { since };
-    since.max(earliest).max(seen.next()).next()
+    let changes: Vec<&Change> = changes.into_iter().collect();
+    let is_insertion = changes.iter().any(|change| change.inserted_container().is_some());
+    let earliest_for = |edit: &Edit| match edit {
+        // The check of a tally needs to know when the counter was set.
+        Edit::Write(_, Cell::Count(_)) => Stamp::at(wall.before(2 * MAX_CLOCK_SKEW)),
+        Edit::Write(_, Cell::Expiry(_)) if !is_insertion => {
+            Stamp::at(since.wall().after(RENEWAL_LEAD))
+        }
+        _ => since,
+    };
+    let edits = changes.iter().flat_map(|change| &change.edits);
+    let earliest = edits.map(earliest_for).fold(since, Stamp::max);
+    earliest.max(seen.next()).next()
 }
 
 impl Change {
@@ -45,11 +58,10 @@ impl Change {
     }
 }
 
-/// A collection doesn't count, since its head can't tell whether it is empty.
+/// If the writer has found an empty collection, its change begins with a second [`Edit::Clear`] and doesn't get here.
 fn has_own_value(row: &ObjectState, wall: WallTime) -> bool {
     let head = Head::from_state(row);
-    head.has_plain_value(row, wall)
-        || head.live(wall).is_some_and(|value| value.kind().container().is_none())
+    head.has_plain_value(row, wall) || head.live(wall).is_some() && !head.is_deleted
 }
 
 fn has_later_expiry(row: &ObjectState, since: Stamp) -> bool {

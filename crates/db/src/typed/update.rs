@@ -24,8 +24,8 @@ use stator_core::protocol::request::{
 use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
 use stator_core::time::{Stamp, WallTime};
 use stator_core::types::{
-    Basis, Change, Command, Document, Edit, Head, Kind, Removal, Score, Seen, TypeError, Update,
-    check_tallies, member_value, was_confirmed, was_emptied,
+    Basis, Change, Command, Document, Edit, Head, Kind, Removal, Score, Seen, TypeError,
+    UNFINISHED, Update, check_tallies, member_value, was_confirmed, was_emptied,
 };
 
 use super::command::{self, CommandWriter, fits_one_command};
@@ -467,7 +467,9 @@ impl<'a> Updater<'a> {
         // But in a bucket with a time to live, that member's writer wanted an expiry too.
         let expects_expiry =
             self.bucket_expiry().is_some() && was_emptied(&object.reply.state, container);
-        is_empty(self.db.quorum).await && (expects_expiry || is_empty(all).await)
+        // And the mark of a restore ends no member's life.
+        let is_harmless = expects_expiry || self.expires_at == Some(UNFINISHED);
+        is_empty(self.db.quorum).await && (is_harmless || is_empty(all).await)
     }
 
     fn check_tallies(&self, change: &Change, since: WallTime) -> Result<(), TypeError> {

@@ -77,7 +77,7 @@ pub async fn prepare(
     for region in overview.iter().flat_map(regions_away) {
         differences.warnings.push(format!(
             "region {} can't be reached, so the restore doesn't see its latest writes: it may replace some, and \
-             deletes none. Unless that region is lost for good, restore once it is back",
+             its deletes may undo the restore. Unless that region is lost for good, restore once it is back",
             region.name
         ));
     }

@@ -12,7 +12,7 @@ use crate::backup::format::Backup;
 use crate::cluster::{Horizon, Remote};
 use crate::survey::query_reports;
 
-/// Covers a request's timeout, and a cut that isn't detected yet. A tombstone stays for at least 30 seconds.
+/// Covers a request's timeout and the skew of clocks. A tombstone stays for at least 30 seconds.
 const MARGIN: Duration = Duration::from_secs(10);
 
 pub(super) async fn find(cluster: &Remote, backup: &Backup) -> Horizon {
@@ -27,8 +27,12 @@ pub(super) async fn find(cluster: &Remote, backup: &Backup) -> Horizon {
 
 /// The age of the oldest write that may be only beyond a cut, in another region, or in a hint.
 fn oldest_unseen_write(report: &ClusterReport, now: Duration, backup_age: Duration) -> Duration {
-    let down = report.cluster.members.iter().filter(|member| member.is_down());
-    let silences = down.map(|member| member.silent_ms.map_or(backup_age, Duration::from_millis));
+    // A member counts as down only after some 18 s of silence.
+    let members =
+        report.cluster.members.iter().filter(|member| !member.is_joining() && !member.is_removed());
+    let silences = members.filter_map(|member| {
+        member.silent_ms.map(Duration::from_millis).or(member.is_down().then_some(backup_age))
+    });
     let lags = report.regions.iter().filter_map(|region| report.lag_of(region));
     let hints = report.responses().flat_map(|report| &report.node.hints);
     let hints = hints.filter_map(|hints| hints.oldest_unix_ms);

@@ -78,12 +78,16 @@ async fn create_collection(
     Ok(Creation::Done)
 }
 
-/// Whether a collection exists without any member of its first command.
+/// Whether a collection exists without most members of its first command. A replacement may have a few of them.
 async fn is_torn(writer: &Writer, name: ObjectName<'_>, first_names: &[Bytes]) -> Reply<bool> {
     let values = writer.read(name, None).await?.values;
     let mut collections = values.iter().filter_map(|value| members_of(name.bucket, value));
     Ok(collections.any(|(_, members)| {
-        !first_names.iter().take(MAX_SMALL_MEMBERS).any(|name| members.contains_key(name))
+        let (found, missing): (Vec<_>, Vec<_>) = first_names
+            .iter()
+            .take(MAX_SMALL_MEMBERS)
+            .partition(|name| members.contains_key(*name));
+        missing.len() > found.len()
     }))
 }
 

@@ -23,6 +23,7 @@ pub(crate) struct ExpiryMarks {
     known: Option<Dot>,
     /// The time of a fallback's write, if its row has no live value.
     creates_at: Option<WallTime>,
+    is_restore: bool,
 }
 
 impl ExpiryMarks {
@@ -35,7 +36,12 @@ impl ExpiryMarks {
             let head = Head::from_state(row);
             head.is_deleted || head.live(time).is_none()
         });
-        Self { known, creates_at }
+        Self { known, creates_at, is_restore: false }
+    }
+
+    /// A restore's replacement has found no value either, so it must not shorten the life of one that it has missed.
+    pub(crate) const fn for_restore(self, is_restore: bool) -> Self {
+        Self { is_restore, ..self }
     }
 
     /// Marks the entries that `change` has written, from `first_dot` on.
@@ -60,8 +66,8 @@ impl ExpiryMarks {
             // A second entry is one that the writer has seen, and means to override.
             _ => change.expires_at.is_some() && expiries == 1,
         };
-        let is_replacement =
-            matches!(change.edits.first(), Some(Edit::Clear(None) | Edit::Delete(_)));
+        let is_replacement = !self.is_restore
+            && matches!(change.edits.first(), Some(Edit::Clear(None) | Edit::Delete(_)));
         if let Some(time) = self.creates_at {
             record_creation(row, first_dot, time, minter.next_dot, stamp);
         }

@@ -231,21 +231,69 @@ fn restore_reports_collection_torn_by_a_delete() {
 
 #[test]
 fn restore_in_a_cut_keeps_the_other_regions_writes() {
+    // At first, the other region's members don't count as down yet.
+    for delay in [13, 45] {
+        restore_in_a_cut(delay);
+    }
+}
+
+fn restore_in_a_cut(delay: u64) {
     run_regions(&[3, 3], |drill| {
         drill.set(0, &key(SOURCE, "plain"), "old", Expiry::Never);
         drill.update(0, &key(SOURCE, "map"), set_field("old"), Expiry::Never);
         drill.set(0, &key(SOURCE, "untouched"), "old", Expiry::Never);
+        let soon = Expiry::At(drill.in_seconds(100));
+        drill.update(0, &key(SOURCE, "counter"), add(40), soon);
         let saved = back_up(drill);
         create_last_write_wins(drill, "target");
         drill.split(&[3, 4, 5], 60);
         drill.set(3, &key("target", "plain"), "new", Expiry::Never);
         drill.update(3, &key("target", "map"), set_field("new"), Expiry::Never);
-        drill.wait(45);
+        let later = Expiry::At(drill.in_seconds(5_000));
+        drill.update(3, &key("target", "counter"), add(1), later);
+        drill.wait(delay);
+        // Otherwise they would report their backlog.
+        (3..6).for_each(|node| drill.world.pause_for(node, Duration::from_secs(10)));
         let command = start_restore(drill, &saved, "target");
         assert_eq!(finish(drill, &command), 0);
-        drill.wait(90);
+        drill.wait(120);
         assert_eq!(drill.get(2, &key("target", "plain")).as_deref(), Ok("new"));
         assert_eq!(read(drill, &key("target", "map"), Kind::Map), Some(map_of("new")));
+        assert_eq!(drill.get(2, &key("target", "counter")).as_deref(), Ok("41"));
         assert_eq!(drill.get(3, &key("target", "untouched")).as_deref(), Ok("old"));
+    });
+}
+
+#[test]
+fn restored_counter_replaces_no_map_created_meanwhile() {
+    let is_written = std::cell::Cell::new(false);
+    race(
+        |drill, key| drill.update(0, key, add(40), Expiry::Never),
+        |drill, key| {
+            let mutation = Mutation::Update(set_field("new"), Expiry::Never);
+            is_written.set(drill.write(1, key, mutation).is_ok());
+        },
+        |drill, key, _| {
+            if is_written.get() {
+                assert_eq!(read(drill, key, Kind::Map), Some(map_of("new")));
+            }
+        },
+    );
+}
+
+#[test]
+fn emptied_collection_gets_its_expiry_back_while_a_node_is_down() {
+    run_drill(3, 1, |drill| {
+        let cart = key(SOURCE, "cart");
+        let expires_at = drill.in_seconds(3_600);
+        drill.update(0, &cart, insertion("old"), Expiry::At(expires_at));
+        let saved = back_up(drill);
+        drill.kill(&[1]);
+        drill.wait(30);
+        drill.write(0, &cart, Mutation::Renew(None)).expect("two nodes are enough");
+        drill.update(0, &cart, Update::Members([("old".into(), false)].into()), Expiry::Never);
+        let command = start_restore(drill, &saved, SOURCE);
+        assert_eq!(finish(drill, &command), 0);
+        assert_eq!(expiry_of(drill, &cart), Some(expires_at));
     });
 }
