@@ -359,16 +359,19 @@ impl Cluster for Connection {
     }
 
     async fn set_bucket(&self, bucket: &[u8], settings: &BucketSettings) -> Reply<()> {
+        // The mode decides the quorums, as it did for the bucket in the backup.
+        let known = ["n", "conflicts", "quorum", "r", "pr", "w", "pw", "dw", "node_confirms"];
         assert!(
-            settings.keys().all(|name| ["quorum", "r", "w", "conflicts"].contains(&name.as_str())),
-            "episodes set only the quorums and the conflict rule: {settings:?}"
+            settings.keys().all(|name| known.contains(&name.as_str())),
+            "no episode sets {settings:?}"
         );
+        let n = settings.get("n").and_then(serde_json::Value::as_u64).map(|n| n as u8);
         let mode = settings
             .get("quorum")
             .map(|mode| if mode == "strict" { QuorumMode::Strict } else { QuorumMode::Sloppy });
         let conflicts = settings.get("conflicts").filter(|rule| *rule == "lww");
         let conflicts = conflicts.map(|_| ConflictRule::LastWriteWins);
-        self.configure(values::bucket(bucket), None, conflicts, mode).await
+        self.configure(values::bucket(bucket), n, conflicts, mode).await
     }
 
     async fn bucket_drops(&self) -> Reply<BTreeMap<Bytes, u64>> {
