@@ -18,6 +18,7 @@ use crate::history::CallOutcome;
 use crate::inspect::{covers_write, is_collected, latest_hint, latest_object};
 use crate::layout::DEFAULT_REPLICAS;
 use crate::network::Direction;
+use crate::rng::Chance;
 use crate::world::World;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -89,6 +90,10 @@ pub(super) async fn status(episode: &Episode) -> Option<()> {
 
 /// When a node is safe to stop, another owner has every earlier write, and the others form a quorum.
 pub(super) async fn safe_to_stop(episode: &Episode) -> Option<()> {
+    // Random cuts are rarely long enough to be detected.
+    if episode.terminal.rng().roll(Chance::percent(50)) {
+        episode.terminal.in_world(World::cut_two_members).await;
+    }
     let mut cuts = Vec::new();
     for _ in 0..TIMEOUT.as_secs() / STOP_INTERVAL.as_secs() {
         cuts.extend(episode.terminal.in_world(|world| world.cuts()).await);
@@ -153,6 +158,16 @@ impl World {
     fn dead_processes(&self) -> Vec<Process> {
         let dead = self.nodes.iter().filter(|node| !node.is_up());
         dead.map(crate::node::Node::process).collect()
+    }
+
+    fn cut_two_members(&mut self) {
+        let members = self.live_members();
+        let [a, b] = [(); 2].map(|()| *self.tools().rng.pick(&members));
+        if a != b {
+            let until = self.now.after(TIMEOUT);
+            self.cut(Direction { from: a, to: b }, until);
+            self.cut(Direction { from: b, to: a }, until);
+        }
     }
 
     fn cuts(&self) -> Vec<Cut> {
