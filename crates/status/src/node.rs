@@ -51,8 +51,13 @@ pub fn report(
 ) -> NodeReport {
     let silent = members.iter().filter(|member| {
         // A peer that has not been heard since the start has no phi.
-        let is_unheard = member.state == MemberState::Down && machine.uptime >= FIRST_CONTACT_TIME;
-        is_unheard || member.phi >= MemberDocument::SILENT_PHI
+        let is_unheard = match member.state {
+            MemberState::Down => true,
+            MemberState::Up => member.silent_for.is_none(),
+            _ => false,
+        };
+        is_unheard && machine.uptime >= FIRST_CONTACT_TIME
+            || member.phi >= MemberDocument::SILENT_PHI
     });
     let mut report = NodeReport::default();
     report.clock_offset_ms = machine.clock_offset_ms;
