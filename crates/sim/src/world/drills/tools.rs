@@ -104,12 +104,14 @@ fn export_warns_of_writes_beyond_a_split() {
         assert_eq!(export_warnings(drill), "");
         drill.split(&[3, 4], 40);
         drill.wait(30);
-        assert!(export_warnings(drill).contains("writes that only n4 and n5 have"));
+        let warnings = export_warnings(drill);
+        assert!(warnings.contains("writes that only n4, n5 have"), "{warnings}");
         drill.wait(90);
         drill.split(&[5, 6, 7], 40);
         drill.set(5, &key("default", "cart"), "milk", Expiry::Never);
         drill.wait(10);
-        assert!(export_warnings(drill).contains("recent writes of other regions"));
+        let warnings = export_warnings(drill);
+        assert!(warnings.contains("recent writes of other regions"), "{warnings}");
     });
 }
 
