@@ -125,7 +125,7 @@ pub(super) fn confirm_header() -> utoipa::openapi::path::Parameter {
 fn yield_header() -> utoipa::openapi::path::Parameter {
     in_header(
         "Stator-Yield",
-        "For `stator restore`: the write keeps the fields and typed values that exist, and loses to other writes of the last so many seconds.",
+        "For `stator restore`: a period in seconds. The write loses to other writes from that period, and keeps existing fields and typed values.",
         integer(0),
         json!(10),
     )
