@@ -9,7 +9,7 @@ use stator_core::membership::admin::AdminResult;
 use stator_core::object::{BucketName, ObjectKey};
 use stator_core::protocol::request::{ClientResult, Operation, Precedence};
 use stator_core::ring::view::View;
-use stator_core::time::{Instant, Stamp, WallTime};
+use stator_core::time::{ClockOrigin, Instant, Now, Stamp, WallTime};
 
 use crate::{Db, Error, KeyLock, Mutation, MutationOutcome, Node, Preconditions};
 
@@ -23,7 +23,11 @@ impl Db<'_> {
         preconditions: Preconditions,
         period: Duration,
     ) -> Result<MutationOutcome, Error> {
-        let node = Yielding { node: self.node, since: Stamp::at(self.now().before(period)) };
+        // While the clocks disagree, a client's write may get the time of the slowest.
+        let slowest =
+            self.node.view().dissenting_clock.filter(|&clock| clock != ClockOrigin::UNKNOWN);
+        let now = Now { instant: self.node.instant(), wall: self.now() }.undisputed_time(slowest);
+        let node = Yielding { node: self.node, since: Stamp::at(now.before(period)) };
         self.with_node(&node).write(key, mutation, preconditions).await
     }
 }

@@ -154,6 +154,22 @@ fn restore_keeps_value_put_meanwhile() {
 }
 
 #[test]
+fn restore_keeps_value_put_by_a_slow_clock() {
+    race(
+        |drill, key| {
+            drill.set(0, key, "old", Expiry::Never);
+            drill.world.nodes[1].clock_skew_ms = -300_000;
+            drill.world.nodes[2].clock_skew_ms = 300_000;
+            drill.kill(&[0, 1, 2]);
+            drill.start(&[0, 1, 2]);
+            drill.wait(60);
+        },
+        |drill, key| drill.set(1, key, "new", Expiry::Never),
+        |drill, key, failed| assert_eq!((drill.get(2, key).as_deref(), failed), (Ok("new"), 0)),
+    );
+}
+
+#[test]
 fn restore_keeps_field_set_meanwhile() {
     race(
         |drill, map| drill.update(0, map, set_field("old"), Expiry::Never),
