@@ -71,8 +71,8 @@ impl World {
         self.rings_in_use().all(|ring| ring.members.len() > 1)
     }
 
-    /// Forgets a shard's last stamp if it is ahead of the clock. The shard does the same at every mint, even
-    /// an unacknowledged one, and doesn't restore the stamp when the clock catches up.
+    /// Forgets a shard's last stamp if it is ahead of the clock. The shard does the same whenever it mints
+    /// or forwards a put, and doesn't restore the stamp when the clock catches up.
     pub(super) fn forget_future_stamp(&mut self, process: Process, shard: u8, effects: &[Effect]) {
         let wall = self.nodes[process.node].wall(self.now);
         // A typed write may have raised the shard's stamp above the last one that was checked.

@@ -43,7 +43,14 @@ impl World {
     /// Checks a step's effects against the invariants listed in the `bounds` checker.
     pub(super) fn check_step(&mut self, process: Process, pre_step: &PreStep, effects: &[Effect]) {
         self.check_read_responses(process.node, &pre_step.allowed_read, effects);
-        if effects.iter().any(|effect| matches!(effect, Effect::Write { .. })) {
+        let uses_stamp = |effect: &Effect| {
+            matches!(
+                effect,
+                Effect::Write { .. }
+                    | Effect::Send { message: ShardMessage::ForwardPut { .. }, .. }
+            )
+        };
+        if effects.iter().any(uses_stamp) {
             self.forget_future_stamp(process, pre_step.shard, effects);
         }
         let mut violations = Vec::new();

@@ -277,6 +277,7 @@ impl Application {
     ) {
         let name = name(&self.bucket, key);
         let seen = items(key, read);
+        self.note_late_winners(&seen);
         let deletes =
             may_delete && !seen.is_empty() && self.process.terminal.rng().roll(Chance::percent(60));
         let added = (!deletes).then(|| self.new_item(key));
@@ -316,6 +317,25 @@ impl Application {
             Ok(true)
         };
         self.record(added, &seen, write).await;
+    }
+
+    /// If a read shows a write that had timed out, its stamp may have beaten writes that were acknowledged after it.
+    fn note_late_winners(&self, seen: &BTreeSet<Item>) {
+        let mut ledger = self.ledger.borrow_mut();
+        for winner in seen.iter().filter(|item| self.overwrites(item.key)) {
+            let addition = ledger.get(winner).map(|entry| entry.addition);
+            let Some(call) = addition.filter(|call| call.acknowledged_at.is_none()) else {
+                continue;
+            };
+            let is_rival = |item: &Item| {
+                item.key == winner.key
+                    && !seen.contains(item)
+                    && (!self.is_map(item.key) || item.field() == winner.field())
+            };
+            for (_, entry) in ledger.iter_mut().filter(|(item, _)| is_rival(item)) {
+                entry.removals.push(call);
+            }
+        }
     }
 
     /// Runs a write, which returns `false` if its condition has failed.
