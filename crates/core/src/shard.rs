@@ -69,7 +69,7 @@ use crate::hints::HintLimits;
 use crate::identity::{BootNumber, NodeId};
 use crate::object::ObjectKey;
 use crate::object::context::Sealer;
-use crate::peers::delivery::DistantWrite;
+use crate::peers::delivery::WatchedWrite;
 use crate::peers::probes::PROBE_INTERVAL;
 use crate::protocol::changes::CHANGE_RETENTION;
 use crate::protocol::collect::COLLECT_INTERVAL;
@@ -487,18 +487,16 @@ impl Shard {
         if let Some(request) = self.requests.remove(&id) {
             return self.step_machine(id, request, event, env);
         }
-        // A write may have ended long before a distant owner responds.
-        let answered = match event {
-            Event::Response(owner, ShardMessage::PaxosResponse { number, .. }) => {
-                Some((owner, number))
+        // A write may have ended long before an owner responds.
+        if let Event::Response(owner, response) = &event {
+            let deliveries = &mut self.shared.deliveries;
+            let write = |number| WatchedWrite { request: id, number, owner: *owner };
+            match response {
+                ShardMessage::PaxosResponse { number, .. } => deliveries.unwatch(write(*number)),
+                ShardMessage::Replicated { stage: Ok(_), .. } => deliveries.unwatch(write(0)),
+                ShardMessage::Replicated { .. } => deliveries.on_refused(write(0), env.now.instant),
+                _ => {}
             }
-            Event::Response(owner, ShardMessage::Replicated { stage: Ok(_), .. }) => {
-                Some((owner, 0))
-            }
-            _ => None,
-        };
-        if let Some((owner, number)) = answered {
-            self.shared.deliveries.unwatch(DistantWrite { request: id, number, owner });
         }
         match self.owner_of(id) {
             Some(IdOwner::Postponed) => self.step_postponed(id, &event, env),

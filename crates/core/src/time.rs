@@ -28,6 +28,12 @@ impl Instant {
         Self(self.0.saturating_add(secs_as_micros).saturating_add(duration.subsec_micros().into()))
     }
 
+    /// The time `duration` before this one, saturating at zero.
+    #[must_use]
+    pub fn before(self, duration: Duration) -> Self {
+        Self(self.0.saturating_sub(duration.as_micros().try_into().unwrap_or(u64::MAX)))
+    }
+
     /// The time elapsed since `earlier`, saturating at zero.
     #[inline]
     pub fn since(self, earlier: Self) -> Duration {

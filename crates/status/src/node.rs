@@ -65,6 +65,7 @@ pub fn report(
     report.lagging_clocks = view.lagging_clocks().map(|member| member.name.clone()).collect();
     report.silent_peers = silent.map(|member| member.id.to_string()).collect();
     report.region_lags_ms = region_lags(view, &status.total, members, machine.uptime);
+    report.peer_lags_ms = peer_lags(&status.total, machine.uptime);
     report.lost_partitions = lost_partitions(status);
     report.lost_choices = lost_choices(view);
     report.refuses_expired_keys = view.refuses_expired_keys();
@@ -94,6 +95,12 @@ fn region_lags(
         Some((name.to_owned(), lag.as_millis() as u64))
     });
     lags.collect()
+}
+
+fn peer_lags(shards: &ShardStatus, uptime: Duration) -> BTreeMap<String, u64> {
+    let now = Instant::default().after(uptime);
+    let lags = shards.behind_since.iter();
+    lags.map(|(peer, &since)| (peer.to_string(), now.since(since).as_millis() as u64)).collect()
 }
 
 fn lost_partitions(status: &NodeStatus) -> Vec<u32> {

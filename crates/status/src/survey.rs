@@ -65,6 +65,15 @@ impl ClusterReport {
             .with_clock_refusals(self.responses())
             .with_lost_choices(self.responses())
             .with_losses(self.responses())
+            .with_member_lags(self.member_lags())
+    }
+
+    /// The members that their peers know to lack a write, with the age of the oldest.
+    pub fn member_lags(&self) -> impl Iterator<Item = (&MemberDocument, Duration)> {
+        self.cluster.members.iter().filter_map(|member| {
+            let lags = self.responses().filter_map(|report| report.peer_lags_ms.get(&member.id));
+            Some((member, Duration::from_millis(*lags.max()?)))
+        })
     }
 
     /// The age of the oldest write that a region may lack. A short lag is known only if all members of the other regions

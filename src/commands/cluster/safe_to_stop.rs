@@ -26,6 +26,11 @@ pub(super) async fn run(node: &str, timeout: Duration, connection: Connection) -
         output::json(&json!({
             "node": check.node, "safe": is_safe, "reasons": check.obstacles, "told": reasons,
         }))?;
+    } else if is_safe && !check.has_answered {
+        output::line(&format!(
+            "{} can be stopped: it is down already. Keep its data, which may include writes that no other node has",
+            check.node
+        ))?;
     } else if is_safe {
         output::line(&format!(
             "{} can be stopped: enough other nodes have complete copies of its data",

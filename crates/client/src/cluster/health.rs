@@ -23,8 +23,10 @@ const QUORUM: usize = 2;
 /// In a large cluster, a problem that affects more than this many nodes is reported with a count instead of
 /// their names.
 const MAX_NAMED_NODES: usize = 2;
-/// A region that lacks older writes than this is not fully replicated.
+/// A region or node that lacks older writes than this is not fully replicated.
 pub const MAX_REGION_LAG: Duration = Duration::from_secs(5);
+const CATCH_UP_ADVICE: &str = "Copies catch up automatically; until then, check with `stator cluster \
+                               safe-to-stop` before you stop a node";
 
 /// A cluster's health. Displays as a one-line summary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -158,21 +160,38 @@ impl Health {
             let lag = lags.entry(region).or_default();
             *lag = millis.max(*lag);
         }
-        lags.retain(|_, millis| Duration::from_millis(*millis) > MAX_REGION_LAG);
         for (region, millis) in lags.into_iter().rev() {
-            let problem = format!(
-                "region {region} lacks writes that are up to {} old",
-                format_millis(millis)
-            );
-            if self.state == HealthState::Healthy {
-                let action = "If the lag grows, check the link between the regions. Wait for `stator verify` before you move clients";
-                self.add_problem(problem, action);
-            } else {
-                // The other problems explain it, and have their own advice.
-                self.what = format!("{}; {problem}", self.what);
-            }
+            let action = "If the lag grows, check the link between the regions. Wait for `stator verify` before you move clients";
+            self.add_lag(&format!("region {region}"), Duration::from_millis(millis), action);
         }
         self
+    }
+
+    /// Adds running members that lack writes, with the age of the oldest of each. Other problems already imply that.
+    #[must_use]
+    pub fn with_member_lags<'a>(
+        mut self,
+        lags: impl IntoIterator<Item = (&'a MemberDocument, Duration)>,
+    ) -> Self {
+        let worst = lags.into_iter().max_by_key(|(_, lag)| *lag);
+        if let Some((member, lag)) = worst.filter(|_| self.state == HealthState::Healthy) {
+            self.add_lag(&member.name, lag, CATCH_UP_ADVICE);
+        }
+        self
+    }
+
+    fn add_lag(&mut self, subject: &str, lag: Duration, action: &str) {
+        if lag <= MAX_REGION_LAG {
+            return;
+        }
+        let age = format_millis(lag.as_millis() as u64);
+        let problem = format!("{subject} lacks writes that are up to {age} old");
+        if self.state == HealthState::Healthy {
+            self.add_problem(problem, action);
+        } else {
+            // The other problems explain it, and have their own advice.
+            self.what = format!("{}; {problem}", self.what);
+        }
     }
 
     /// Adds the partitions that all owners had lost, from the members' own reports.
@@ -507,9 +526,7 @@ impl Assessment<'_> {
                 actions.push(advice.to_owned());
             } else if self.full().next().is_none() {
                 // A full disk would take no copies.
-                let advice = "Copies catch up automatically; until then, check with `stator cluster \
-                            safe-to-stop` before you stop a node";
-                actions.push(advice.to_owned());
+                actions.push(CATCH_UP_ADVICE.to_owned());
             }
         }
         if state == HealthState::Healthy {

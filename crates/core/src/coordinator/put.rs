@@ -25,6 +25,7 @@ use crate::identity::NodeId;
 use crate::object::context::{Context, SealedContext};
 use crate::object::{ObjectKey, ObjectState, VersionCounts};
 use crate::peers::RequestKind;
+use crate::peers::delivery::WatchedWrite;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::message::{AckMode, AckStage, Purpose, ReplicateRefusal, ShardMessage};
@@ -415,8 +416,27 @@ impl Put {
                 {
                     replicas.regions = self.sets.confirmed_regions();
                 }
+                // The status must know of a write that depends on one node.
+                if replicas.primaries < 2 {
+                    let view = cx.view;
+                    self.watch(|node| node != view.me && !view.is_in_other_region(node), cx);
+                }
                 let (versions, row) = (self.versions, self.row.clone());
                 self.finish(Ok(PutResponse { context, replicas, versions, row, receipt: None }), cx)
+            }
+        }
+    }
+
+    /// Leaves the selected primaries that the put has not reached to exchanges, and watches those that may still respond.
+    #[cold]
+    fn watch(&self, is_selected: impl Fn(NodeId) -> bool, cx: &mut StepContext<'_>) {
+        let now = cx.now.instant;
+        for owner in self.sets.primaries(is_selected) {
+            if self.unsent.contains(owner) || self.sets.has_failed(owner) {
+                cx.deliveries.record_missed((self.partition, owner), now, now);
+            } else if self.sets.awaits(owner) {
+                let write = WatchedWrite { request: self.info.id, number: 0, owner };
+                cx.deliveries.watch(write, self.partition, now);
             }
         }
     }
@@ -427,7 +447,8 @@ impl Put {
         cx: &mut StepContext<'_>,
     ) -> Progress {
         if self.sets.region_confirms() > 1 {
-            self.report_missed_regions(cx);
+            let view = cx.view;
+            self.watch(|node| view.is_in_other_region(node), cx);
         }
         match &self.commands {
             None => self.origin.finish(&self.info, &self.key, result, cx),

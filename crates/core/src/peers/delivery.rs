@@ -14,7 +14,7 @@ use crate::protocol::message::RequestId;
 use crate::time::Instant;
 use crate::token::Partition;
 
-/// How long an owner in another region may take to answer a watched write.
+/// How long an owner may take to answer a watched write.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of states in flight from one shard to a nearby peer.
 const MAX_STATES_IN_FLIGHT: usize = 64;
@@ -68,19 +68,20 @@ pub struct Delivery {
 pub struct Deliveries {
     in_flight: BTreeMap<RequestId, Delivery>,
     load: BTreeMap<NodeId, Load>,
-    /// The primaries in other regions that have missed a write since the last tick.
+    /// The primaries that have missed a write since the last tick.
     missed: BTreeSet<(Partition, NodeId)>,
     /// How many writes each of them has missed since the start.
     missed_counts: BTreeMap<NodeId, u64>,
     /// The missed writes that no exchange has made up for yet.
     backlogs: BTreeMap<(Partition, NodeId), Backlog>,
-    /// The strong and confirmed writes that an owner in another region has not answered, with the time of each.
-    watched: BTreeMap<DistantWrite, (Partition, Instant)>,
+    /// The watched writes that their owner has not answered, with the time of each.
+    watched: BTreeMap<WatchedWrite, (Partition, Instant)>,
 }
 
-/// A write that a request has sent to one owner in another region.
+/// A write that a request has sent to one owner. It is watched if that owner is in another region, or if only one
+/// primary has acknowledged it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct DistantWrite {
+pub struct WatchedWrite {
     pub request: RequestId,
     /// Tells the messages of a strong write apart. 0 for a put.
     pub number: u64,
@@ -147,7 +148,7 @@ impl Deliveries {
         self.end_all(|delivery| delivery.deadline <= now)
     }
 
-    /// Records that a write from `written_at` has not reached a primary in another region.
+    /// Records that a write from `written_at` has not reached a primary.
     pub fn record_missed(&mut self, pair: (Partition, NodeId), written_at: Instant, now: Instant) {
         self.missed.insert(pair);
         *self.missed_counts.entry(pair.1).or_default() += 1;
@@ -156,13 +157,20 @@ impl Deliveries {
         *backlog = Backlog { since: backlog.since.min(written_at), until: now };
     }
 
-    /// Watches a write to another region, since its request may end without that owner.
-    pub fn watch(&mut self, write: DistantWrite, partition: Partition, now: Instant) {
+    /// Watches a write, since its request may end without that owner.
+    pub fn watch(&mut self, write: WatchedWrite, partition: Partition, now: Instant) {
         self.watched.entry(write).or_insert((partition, now));
     }
 
-    pub fn unwatch(&mut self, write: DistantWrite) {
+    pub fn unwatch(&mut self, write: WatchedWrite) {
         self.watched.remove(&write);
+    }
+
+    /// Counts a refused write as missed, if it is watched.
+    pub fn on_refused(&mut self, write: WatchedWrite, now: Instant) {
+        if let Some((partition, sent_at)) = self.watched.remove(&write) {
+            self.record_missed((partition, write.owner), sent_at, now);
+        }
     }
 
     /// Counts the unanswered watched writes as missed.
@@ -188,7 +196,7 @@ impl Deliveries {
         self.backlogs.retain(|&(partition, primary), _| is_compared(partition, primary));
     }
 
-    /// The writes that primaries in other regions may lack, each with its time. A backlog counts as its oldest write.
+    /// The writes that other primaries may lack, each with its time. A backlog counts as its oldest write.
     pub fn unconfirmed_writes(&self) -> impl Iterator<Item = (NodeId, Instant)> {
         let missed = self.backlogs.iter().map(|(&(_, primary), backlog)| (primary, backlog.since));
         let in_flight =

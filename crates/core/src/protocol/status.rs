@@ -20,6 +20,8 @@ pub struct ShardStatus {
     /// For each partition, the other owners that may be missing writes: those that are unreachable, or have
     /// not completed an exchange with this node since they returned.
     pub lagging_owners: BTreeMap<Partition, BTreeSet<NodeId>>,
+    /// For each peer in this region, the time of the oldest write that it lacks, and that waits in a hint or has only one copy.
+    pub behind_since: BTreeMap<NodeId, Instant>,
     /// The partitions that all owners had lost, until an operator acknowledges that (rule 19, lost data).
     pub lost_partitions: BTreeSet<Partition>,
     /// The replication to each other region.
@@ -46,10 +48,18 @@ pub struct ShardStatus {
 }
 
 impl ShardStatus {
+    pub(crate) fn record_behind(&mut self, peer: NodeId, since: Instant) {
+        let oldest = self.behind_since.entry(peer).or_insert(since);
+        *oldest = since.min(*oldest);
+    }
+
     /// Adds the status of another shard of the same node.
     pub fn merge(&mut self, other: Self) {
         self.partitions.extend(other.partitions);
         self.lagging_owners.extend(other.lagging_owners);
+        for (peer, since) in other.behind_since {
+            self.record_behind(peer, since);
+        }
         self.lost_partitions.extend(other.lost_partitions);
         for (region, status) in other.regions {
             self.regions.entry(region).or_default().merge(status);

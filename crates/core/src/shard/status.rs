@@ -2,6 +2,7 @@
 //! requests.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::partition_of;
 use super::shared::Shared;
@@ -21,13 +22,14 @@ use crate::replica::duty::Duty;
 use crate::ring::{RegionId, Ring};
 use crate::shard::Shard;
 use crate::step::{Env, Phase};
+use crate::time::{Now, WallTime};
 use crate::token::Partition;
 
 impl Shard {
     /// Serves one of this node's local queries ([`crate::protocol::query`]).
     pub(super) fn on_query(&mut self, id: QueryId, query: Query, env: &mut Env<'_>) {
         let response = match query {
-            Query::Status => QueryResponse::Status(Box::new(self.status())),
+            Query::Status => QueryResponse::Status(Box::new(self.status_with_lags(env.now))),
             Query::Activity => QueryResponse::Activity(Box::new(self.activity())),
             Query::OwnCopy(key) => QueryResponse::OwnCopy(self.own_copy(&key, env).map(Box::new)),
             Query::Stored { excluded } => QueryResponse::Stored(self.usage(&excluded)),
@@ -124,6 +126,24 @@ impl Shard {
     }
 
     /// The response to [`Query::Status`].
+    fn status_with_lags(&self, now: Now) -> ShardStatus {
+        let mut status = self.status();
+        // A hint from the future was stored before the clock was set back, so its age is unknown.
+        let to_instant = |stored_at: WallTime| {
+            let age = now.wall.as_millis().checked_sub(stored_at.as_millis());
+            now.instant.before(age.map_or(Duration::MAX, Duration::from_millis))
+        };
+        let hints = self.shared.hints.index.by_owner().into_iter();
+        let hinted = hints.filter_map(|(owner, hints)| Some((owner, to_instant(hints.oldest?))));
+        for (peer, since) in self.shared.deliveries.unconfirmed_writes().chain(hinted) {
+            if !self.shared.view.is_in_other_region(peer) {
+                status.record_behind(peer, since);
+            }
+        }
+        status
+    }
+
+    /// The status without [`ShardStatus::behind_since`], which depends on the time.
     pub fn status(&self) -> ShardStatus {
         let partitions = self.stored_partitions().map(|partition| {
             let scrub_stats = self.shared.replica.trees.scrub_stats(partition);
@@ -147,6 +167,7 @@ impl Shard {
         ShardStatus {
             partitions: partitions.collect(),
             lagging_owners: lagging.collect(),
+            behind_since: BTreeMap::new(),
             lost_partitions: self.shared.readable.total_losses().clone(),
             regions: self.other_regions(),
             hints: self.shared.hints.index.by_owner(),

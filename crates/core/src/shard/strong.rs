@@ -24,7 +24,7 @@ use crate::coordinator::RequestInfo;
 use crate::identity::NodeId;
 use crate::object::{Ballot, ObjectKey, WriteId};
 use crate::peers::RequestKind;
-use crate::peers::delivery::DistantWrite;
+use crate::peers::delivery::WatchedWrite;
 use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::message::{RequestId, ShardMessage};
 use crate::protocol::request::{RequestError, StrongOutcome, StrongRequest};
@@ -358,7 +358,7 @@ impl StrongKeys {
                 if matches!(body, strong::PaxosRequest::Accept { .. })
                     && cx.view.is_in_other_region(node)
                 {
-                    let write = DistantWrite { request, number: id, owner: node };
+                    let write = WatchedWrite { request, number: id, owner: node };
                     cx.deliveries.watch(write, partition, cx.now.instant);
                 }
                 let message = ShardMessage::Paxos {

@@ -57,6 +57,7 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
         lagging_clocks: report.lagging_clocks,
         silent_peers: report.silent_peers,
         region_lags_ms: report.region_lags_ms,
+        peer_lags_ms: report.peer_lags_ms,
         lost_partitions: report.lost_partitions,
         lost_choices: report.lost_choices,
         refuses_expired_keys: report.refuses_expired_keys,
@@ -164,6 +165,8 @@ pub(super) struct Document {
     silent_peers: Vec<String>,
     /// For each other region, the age of the oldest write that this node has taken and a replica there may lack.
     region_lags_ms: BTreeMap<String, u64>,
+    /// By id, the peers in its region that lack a write which waits in a hint or has only one copy, with the age of the oldest.
+    peer_lags_ms: BTreeMap<String, u64>,
     /// The partitions that all owners had lost, until an operator acknowledges that.
     lost_partitions: Vec<u32>,
     /// Up to ten acknowledged bucket properties that have lost to an earlier creation of their bucket.

@@ -112,6 +112,7 @@ async fn node_reports_hints_and_replica_status() {
     expected["newest_data_format"] = json!(3);
     expected["last_backup_unix_ms"] = json!(null);
     expected["region_lags_ms"] = json!({});
+    expected["peer_lags_ms"] = json!({});
     assert_eq!(document, expected);
 }
 

@@ -40,6 +40,16 @@ fn region_is_not_fully_replicated_once_it_lags_by_five_seconds() {
 }
 
 #[test]
+fn member_is_not_fully_replicated_once_it_lags_by_five_seconds() {
+    let with_lag =
+        |millis: u64| health(["up"; 3], &Value::Null, &json!({ "peer_lags_ms": { "3": millis } }));
+    assert_eq!(with_lag(4_900).state, HealthState::Healthy);
+    let lagging = with_lag(8_200);
+    assert_eq!(lagging.state, HealthState::Degraded);
+    assert_eq!(lagging.what, "n3 lacks writes that are up to 8s old");
+}
+
+#[test]
 fn dead_owner_needs_a_commit() {
     let health = health(["up", "up", "removed"], &Value::Null, &copies(&["n1", "n2"], 3));
     assert_eq!(health.what, "n3 was declared dead, but still owns partitions");

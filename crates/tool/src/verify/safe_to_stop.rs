@@ -15,12 +15,17 @@ use crate::cluster::Remote;
 use crate::survey::{is_away, query_reports_through};
 use crate::text;
 
+/// Even without a timeout, writes in flight get this long to arrive.
+const MIN_CATCH_UP_TIME: Duration = Duration::from_secs(3);
+
 /// The result of checking whether a node can be stopped.
 #[derive(Clone, Debug)]
 pub struct StopCheck {
     pub node: String,
     /// What prevents the stop; empty if nothing does.
     pub obstacles: Vec<Obstacle>,
+    /// Whether the node has reported. If it is down, it may have writes that the others don't know of.
+    pub has_answered: bool,
 }
 
 /// Why a node should not be stopped yet. Nodes are given by name.
@@ -109,6 +114,7 @@ pub async fn until_safe_to_stop(
 ) -> Result<Option<StopCheck>, ClientError> {
     let started_at = client.instant();
     loop {
+        let waited = client.elapsed(started_at);
         let report = query_reports_through(client).await;
         let is_last = client.elapsed(started_at) >= timeout;
         match report {
@@ -117,9 +123,13 @@ pub async fn until_safe_to_stop(
                 let Some(member) = report.cluster.members.iter().find(is_target) else {
                     return Ok(None);
                 };
-                let obstacles = obstacles(&report, member);
-                if obstacles.is_empty() || is_last {
-                    return Ok(Some(StopCheck { node: member.name.clone(), obstacles }));
+                let is_catching_up = waited < MIN_CATCH_UP_TIME
+                    && obstacles(&report, member, Duration::MAX).is_empty();
+                let obstacles = obstacles(&report, member, waited);
+                if obstacles.is_empty() || is_last && !is_catching_up {
+                    let node = member.name.clone();
+                    let has_answered = report.responses().any(|report| report.node.id == member.id);
+                    return Ok(Some(StopCheck { node, obstacles, has_answered }));
                 }
             }
             Err(error) if is_last => return Err(error),
@@ -157,8 +167,12 @@ fn complete_copies<'a>(
     longest.iter().map(String::as_str).filter(|name| is_confirmed(name) && !is_down(name)).collect()
 }
 
-/// The reasons not to stop a member now.
-pub fn obstacles(report: &ClusterReport, target: &MemberDocument) -> Vec<Obstacle> {
+/// The reasons not to stop a member now. Writes that are younger than `min_age` may still be on their way.
+pub fn obstacles(
+    report: &ClusterReport,
+    target: &MemberDocument,
+    min_age: Duration,
+) -> Vec<Obstacle> {
     let survey = &Survey::from(report.clone());
     let mut obstacles = Vec::new();
     if let Some(change) =
@@ -173,12 +187,13 @@ pub fn obstacles(report: &ClusterReport, target: &MemberDocument) -> Vec<Obstacl
     let region = survey.regions.iter().find(has_target).filter(|_| survey.regions.len() > 1);
     let own_report = report.responses().find(|report| report.node.id == target.id);
     let unheard = own_report.map_or(&[][..], |report| &report.silent_peers);
-    let in_region = region.and_then(|region| too_few_copies(survey, target, unheard, Some(region)));
-    obstacles.extend(in_region.or_else(|| too_few_copies(survey, target, unheard, None)));
+    let behind = report.member_lags().filter(|(_, lag)| *lag >= min_age);
+    let behind: Vec<&str> = behind.map(|(member, _)| member.name.as_str()).collect();
+    let check = |region| too_few_copies(survey, target, unheard, &behind, region);
+    obstacles.extend(region.and_then(|region| check(Some(region))).or_else(|| check(None)));
     let target_node = survey.nodes.iter().find(|node| node.member.id == target.id);
-    let cause =
-        target_node.and_then(|node| node.response.as_ref().err()).filter(|_| target.is_up());
-    obstacles.extend(cause.map(|cause| Obstacle::NotQueried { cause: cause.clone() }));
+    let cause = target_node.and_then(why_unknown).filter(|_| target.is_up());
+    obstacles.extend(cause.map(|cause| Obstacle::NotQueried { cause: cause.to_owned() }));
     let away = region.filter(|region| is_away(region, &survey.cluster.members));
     obstacles.extend(away.map(|region| Obstacle::RegionAway { region: region.name.clone() }));
     let name_if_remaining = |id: &String| {
@@ -201,11 +216,22 @@ pub fn obstacles(report: &ClusterReport, target: &MemberDocument) -> Vec<Obstacl
     obstacles
 }
 
-/// Checks for a majority of the owners in `region`, or of all owners. `unheard` has the ids of the target's silent peers.
+/// Why some of a node's partitions or hints are missing from the survey.
+fn why_unknown(node: &SurveyEntry) -> Option<&str> {
+    match &node.response {
+        Err(cause) => Some(cause),
+        Ok(report) if report.silent_shards > 0 => Some("some of its shards don't answer"),
+        Ok(report) => report.counting_hints.then_some("it is still counting its hints"),
+    }
+}
+
+/// Checks for a majority of the owners in `region`, or of all owners. `unheard` has the ids of the target's silent peers,
+/// and `behind` the names of the members that lack a write.
 fn too_few_copies(
     survey: &Survey,
     target: &MemberDocument,
     unheard: &[String],
+    behind: &[&str],
     region: Option<&RegionDocument>,
 ) -> Option<Obstacle> {
     // Strong keys that have lost their majority to another region's outage can't lose it again.
@@ -226,7 +252,8 @@ fn too_few_copies(
     let is_counted =
         |name: &str| region.is_none() || members.clone().any(|member| member.name == name);
     for mut replicas in partition_reports(survey).into_values() {
-        let in_sync = complete_copies(survey, &replicas);
+        let mut in_sync = complete_copies(survey, &replicas);
+        in_sync.retain(|node| !behind.contains(node));
         replicas.retain(|(node, _)| is_counted(node));
         let owners = || replicas.iter().map(|(node, _)| *node);
         let mut listed = replicas.iter().flat_map(|(_, replica)| replica.in_sync.iter().flatten());

@@ -7,7 +7,7 @@ use super::Put;
 use super::plan::{Replicas, WritePlan};
 use crate::bucket::BucketProperties;
 use crate::identity::NodeId;
-use crate::peers::delivery::{DeliveryReason, DistantWrite};
+use crate::peers::delivery::DeliveryReason;
 use crate::protocol::request::RequestError;
 use crate::quorum::{QuorumMode, QuorumSettings, resolve_region_confirms};
 use crate::ring::transfer::Placement;
@@ -125,27 +125,6 @@ impl Put {
                     cx.now.instant,
                 );
             }
-        }
-    }
-
-    /// Leaves the distant primaries that a finished put has not reached to exchanges, and watches those that may
-    /// still respond.
-    pub(super) fn report_missed_regions(&self, cx: &mut StepContext<'_>) {
-        let is_missed = |node| {
-            cx.view.is_in_other_region(node)
-                && (self.unsent.contains(node) || self.sets.has_failed(node))
-        };
-        for primary in self.sets.primaries(is_missed) {
-            cx.deliveries.record_missed((self.partition, primary), cx.now.instant, cx.now.instant);
-        }
-        let is_pending = |node| {
-            cx.view.is_in_other_region(node)
-                && self.sets.awaits(node)
-                && !self.unsent.contains(node)
-        };
-        for owner in self.sets.primaries(is_pending) {
-            let write = DistantWrite { request: self.info.id, number: 0, owner };
-            cx.deliveries.watch(write, self.partition, cx.now.instant);
         }
     }
 }

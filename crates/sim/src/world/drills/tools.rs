@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use stator_client::{Detail, HealthState};
+use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::ring::StagedChange;
 use stator_db::Expiry;
 use stator_tool::backup::format::Backup;
@@ -185,6 +186,46 @@ fn region_that_lacks_a_confirmed_write_lags() {
         assert!(status(drill).1 >= Some(Duration::from_secs(6)));
         drill.wait(90);
         assert_eq!(status(drill), (HealthState::Healthy, Some(Duration::ZERO)));
+    });
+}
+
+/// The lags that a node reports for its peers, in whole seconds.
+fn peer_lags(drill: &mut Drill, node: usize) -> Vec<u64> {
+    let cluster = drill.world.remote(node);
+    let command = drill.world.start_command(async move { cluster.node_report(Detail::Sums).await });
+    let report = finish(drill, &command).expect("the node runs");
+    report.peer_lags_ms.values().map(|millis| millis / 1000).collect()
+}
+
+#[test]
+fn owners_that_lack_a_single_copy_lag() {
+    run_drill(3, 1, |drill| {
+        drill.wait(30);
+        (1..3).for_each(|node| drill.world.pause_for(node, Duration::from_secs(15)));
+        let one = QuorumSettings { w: Some(Level::One), ..QuorumSettings::default() };
+        let put = drill.call(0, async move |db| {
+            db.with_quorum(one).set(key("default", "cart"), "milk".into(), Expiry::Never).await
+        });
+        put.expect("one copy is enough");
+        drill.wait(6);
+        assert_eq!(peer_lags(drill, 0), [6, 6]);
+        drill.wait(60);
+        assert!(peer_lags(drill, 0).is_empty());
+    });
+}
+
+#[test]
+fn owner_whose_write_is_in_a_hint_lags() {
+    run_drill(4, 1, |drill| {
+        let cart = key("default", "cart");
+        let nodes = drill.nodes_for(&cart);
+        drill.split(&nodes[..1], 40);
+        drill.wait(30);
+        drill.set(nodes[1], &cart, "milk", Expiry::Never);
+        drill.wait(6);
+        assert_eq!(peer_lags(drill, nodes[3]), [6]);
+        drill.wait(60);
+        assert!(peer_lags(drill, nodes[3]).is_empty());
     });
 }
 

@@ -3,8 +3,6 @@
 use std::time::Duration;
 
 use stator_client::{Detail, HealthState};
-use stator_core::encoded::EncodedState;
-use stator_core::object::ObjectKey;
 use stator_core::ring::RingVersion;
 use stator_core::ring::view::View;
 use stator_core::time::Instant;
@@ -15,7 +13,7 @@ use stator_tool::verify::{until_safe_to_stop, wait_for_convergence};
 use super::episodes::Episode;
 use crate::event::{DisplayKey, Process};
 use crate::history::CallOutcome;
-use crate::inspect::{covers_write, is_collected, latest_hint, latest_object};
+use crate::inspect::{covers_write, is_collected, latest_object};
 use crate::layout::DEFAULT_REPLICAS;
 use crate::network::Direction;
 use crate::rng::Chance;
@@ -35,15 +33,11 @@ struct Claim {
     started_at: Instant,
     ring: RingVersion,
     min_age: Duration,
-    /// The least `w` of a write that the claim covers.
-    min_copies: u8,
-    /// Whether a write may still lie in a hint in their region.
-    counts_hints: bool,
 }
 
 impl Claim {
     const fn new(tool: &'static str, started_at: Instant, ring: RingVersion) -> Self {
-        Self { tool, started_at, ring, min_age: Duration::ZERO, min_copies: 1, counts_hints: false }
+        Self { tool, started_at, ring, min_age: Duration::ZERO }
     }
 }
 
@@ -74,11 +68,7 @@ pub(super) async fn status(episode: &Episode) -> Option<()> {
             continue;
         }
         let ring = RingVersion(report.cluster.ring_version);
-        let claim = Claim {
-            min_age: MAX_LAG,
-            counts_hints: true,
-            ..Claim::new("a healthy status", started_at, ring)
-        };
+        let claim = Claim { min_age: MAX_LAG, ..Claim::new("a healthy status", started_at, ring) };
         let each_region = |world: &World, key| {
             let regions = (0..=world.layout.spare_site()).map(|site| world.primaries(site, key));
             regions.filter(|owners| !owners.is_empty()).collect()
@@ -111,8 +101,7 @@ async fn check_stop(episode: &Episode, cuts: Vec<Cut>) -> Option<()> {
     let dead = episode.terminal.in_world(|world| world.dead_processes()).await;
     let check = until_safe_to_stop(&cluster, &member.id, Duration::ZERO).await.ok()??;
     let ring = check.obstacles.is_empty().then_some(RingVersion(member.ring_version))?;
-    // The writer of a single copy has accepted that one node's absence hides it.
-    let claim = Claim { min_copies: 2, ..Claim::new("safe-to-stop", started_at, ring) };
+    let claim = Claim::new("safe-to-stop", started_at, ring);
     let check = move |world: &mut World| {
         let target = world.layout.nodes.iter().position(|id| id.to_string() == member.id)?;
         let other_owners = |world: &World, key: usize| {
@@ -125,7 +114,11 @@ async fn check_stop(episode: &Episode, cuts: Vec<Cut>) -> Option<()> {
             owners.retain(|&owner| owner != target);
             is_covered.then_some(owners).into_iter().collect()
         };
-        world.check_claim(&claim, other_owners)?;
+        // The command says so if the node is down already, and claims nothing about its writes.
+        let groups = |world: &World, key| {
+            if check.has_answered { other_owners(world, key) } else { Vec::new() }
+        };
+        world.check_claim(&claim, groups)?;
         let outage = Outage { dead, cuts, since: started_at };
         let violation = world.find_lost_quorum(target, &outage);
         world.history.tools.extend(violation);
@@ -236,32 +229,16 @@ impl World {
         Some(())
     }
 
-    /// A key's hints in a node's region.
-    fn hints_near(&self, node: usize, key: &ObjectKey) -> Vec<EncodedState> {
-        let hints_on = |holder: usize| {
-            let disk = &self.nodes[holder].disk;
-            self.layout.nodes.iter().filter_map(move |&owner| latest_hint(disk, key, owner))
-        };
-        let sites = &self.layout.sites;
-        (0..self.nodes.len())
-            .filter(|&other| sites[other] == sites[node])
-            .flat_map(hints_on)
-            .collect()
-    }
-
     fn find_missing_write(&self, claim: &Claim, key: usize, nodes: &[usize]) -> Option<String> {
         let history = &self.history.keys[key];
         let states =
             nodes.iter().filter_map(|&node| latest_object(&self.nodes[node].disk, &history.name));
-        let hints =
-            if claim.counts_hints { self.hints_near(nodes[0], &history.name) } else { Vec::new() };
-        let states: Vec<_> = states.chain(hints).filter_map(|state| state.decode().ok()).collect();
+        let states: Vec<_> = states.filter_map(|state| state.decode().ok()).collect();
         let (_, write) = history.writes.iter().enumerate().find(|(index, write)| {
             let call = self.history.call(write.call);
             call.outcome == CallOutcome::Done
                 && call.ended_at.is_some_and(|at| at.after(claim.min_age) <= claim.started_at)
                 && write.quorum.dw > 0
-                && write.quorum.w >= claim.min_copies
                 && !write.destroyed
                 && !write.mints.is_empty()
                 && !states.iter().any(|state| covers_write(history, *index, state))

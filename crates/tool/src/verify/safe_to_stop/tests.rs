@@ -53,7 +53,7 @@ fn with_machines(survey: &Survey) -> ClusterReport {
 /// The obstacles to stopping `target`, as text.
 fn obstacle_messages(survey: &Survey, target: &str) -> Vec<String> {
     let member = survey.cluster.members.iter().find(|member| member.name == target);
-    obstacles(&with_machines(survey), member.expect("a member"))
+    obstacles(&with_machines(survey), member.expect("a member"), Duration::ZERO)
         .iter()
         .map(ToString::to_string)
         .collect()
@@ -153,7 +153,8 @@ fn remaining_nodes_must_reach_each_other() {
     let nodes = ["n1", "n2"].map(str::to_owned);
     let mut report = with_machines(&survey);
     report.nodes[0].response.as_mut().expect("it is up").silent_peers = vec!["n2".to_owned()];
-    let obstacles = |target: usize| obstacles(&report, &survey.cluster.members[target]);
+    let obstacles =
+        |target: usize| obstacles(&report, &survey.cluster.members[target], Duration::ZERO);
     assert_eq!(obstacles(1), []);
     assert_eq!(obstacles(2), [Obstacle::BrokenLink { nodes }]);
 }
@@ -221,7 +222,34 @@ fn region_beyond_a_cut_gives_no_majority_although_it_responds() {
     survey.regions = serde_json::from_value(regions).expect("regions");
     let mut report = with_machines(&survey);
     let target = &survey.cluster.members[1];
-    assert_eq!(obstacles(&report, target).len(), 1, "n2 still forms a majority with it");
+    assert_eq!(
+        obstacles(&report, target, Duration::ZERO).len(),
+        1,
+        "n2 still forms a majority with it"
+    );
     report.nodes[1].response.as_mut().expect("it is up").silent_peers = vec!["far".to_owned()];
-    assert_eq!(obstacles(&report, target), []);
+    assert_eq!(obstacles(&report, target, Duration::ZERO), []);
+}
+
+#[test]
+fn owner_that_lacks_an_earlier_write_is_no_copy() {
+    let survey = survey([Some(replica(ALL)), Some(replica(ALL)), Some(replica(ALL))]);
+    let mut report = with_machines(&survey);
+    report.nodes[0].response.as_mut().expect("it is up").peer_lags_ms = [("n3".into(), 24)].into();
+    let obstacles = |target: usize, waited_ms| {
+        obstacles(&report, &survey.cluster.members[target], Duration::from_millis(waited_ms))
+    };
+    assert!(obstacles(0, 0)[0].to_string().ends_with("n3 has not caught up"));
+    assert_eq!(obstacles(0, 200), [], "the write is younger than the command");
+    assert_eq!(obstacles(2, 0), []);
+}
+
+#[test]
+fn target_with_silent_shards_may_own_any_partition() {
+    let mut survey = survey([Some(replica(&["n1"])), Some(replica(ALL)), None]);
+    let target = survey.nodes[1].response.as_mut().expect("it is up");
+    target.partitions.clear();
+    target.silent_shards = 1;
+    let expected = "it is up, but can't be queried from here: some of its shards don't answer";
+    assert_eq!(obstacle_messages(&survey, "n2"), [expected]);
 }

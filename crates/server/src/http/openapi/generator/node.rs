@@ -18,7 +18,7 @@ pub(super) fn node() -> PathItems {
         "in_sync": ["n1", "n2", "n3"], "wanted": 3, "compared_ms": 812_000, "bytes": 4096, "round": 1, "tombstones": 0, "oldest_tombstone_unix_ms": null,
         "longest_vector": 3, "actor": "2e4f7a90c1b3d586", "set_aside": 0,
     });
-    let example = json!({
+    let mut example = json!({
         "name": "n1", "id": "0123456789abcdef", "ring_version": 2, "ring_partitions": 256,
         "removed": false, "version": "0.1.0", "uptime_seconds": 3600, "disk_bytes": 1_048_576,
         "approximate_objects": 120, "shards": 2, "silent_shards": 0,
@@ -37,6 +37,8 @@ pub(super) fn node() -> PathItems {
         "since_start": { "exchanges": 12, "hints_delivered": 3 },
         "partitions": [partition],
     });
+    // One more field would exceed the macro's recursion limit.
+    example["peer_lags_ms"] = json!({});
     let node = operation(
         "node",
         "The condition of the node.",
