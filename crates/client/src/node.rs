@@ -138,7 +138,7 @@ pub struct NodeReport {
     /// For each other region, the age of the oldest write that the node has taken and a replica there may lack.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub region_lags_ms: BTreeMap<String, u64>,
-    /// By id, the peers in its region that lack a write which waits in a hint or has only one copy, with the age of the oldest.
+    /// By id, the peers in its region that may lack writes, with the age of the oldest.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub peer_lags_ms: BTreeMap<String, u64>,
     /// The partitions that all owners had lost, until an operator [acknowledges](Client::acknowledge_loss) that.

@@ -162,7 +162,7 @@ impl Health {
         }
         for (region, millis) in lags.into_iter().rev() {
             let action = "If the lag grows, check the link between the regions. Wait for `stator verify` before you move clients";
-            self.add_lag(&format!("region {region}"), Duration::from_millis(millis), action);
+            self.add_lag(&format!("region {region} lacks"), Duration::from_millis(millis), action);
         }
         self
     }
@@ -175,17 +175,17 @@ impl Health {
     ) -> Self {
         let worst = lags.into_iter().max_by_key(|(_, lag)| *lag);
         if let Some((member, lag)) = worst.filter(|_| self.state == HealthState::Healthy) {
-            self.add_lag(&member.name, lag, CATCH_UP_ADVICE);
+            self.add_lag(&format!("{} may lack", member.name), lag, CATCH_UP_ADVICE);
         }
         self
     }
 
-    fn add_lag(&mut self, subject: &str, lag: Duration, action: &str) {
+    fn add_lag(&mut self, finding: &str, lag: Duration, action: &str) {
         if lag <= MAX_REGION_LAG {
             return;
         }
         let age = format_millis(lag.as_millis() as u64);
-        let problem = format!("{subject} lacks writes that are up to {age} old");
+        let problem = format!("{finding} writes that are up to {age} old");
         if self.state == HealthState::Healthy {
             self.add_problem(problem, action);
         } else {

@@ -182,11 +182,14 @@ impl Deliveries {
         }
     }
 
-    /// Records that a primary has all writes from before `time`.
+    /// Records that a primary has all writes from before `time`. Later ones need another exchange.
     pub fn record_caught_up(&mut self, pair: (Partition, NodeId), time: Instant) {
         match self.backlogs.get_mut(&pair) {
             Some(backlog) if backlog.until < time => _ = self.backlogs.remove(&pair),
-            Some(backlog) => backlog.since = backlog.since.max(time),
+            Some(backlog) => {
+                backlog.since = backlog.since.max(time);
+                self.missed.insert(pair);
+            }
             None => {}
         }
     }

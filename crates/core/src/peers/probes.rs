@@ -168,6 +168,13 @@ impl Probes {
             .map_or((false, 0), |state| (state.probation > 0, state.round_trip_micros()))
     }
 
+    /// The peers that are being probed for want of any response, with the time of the first request since.
+    pub fn unanswered(&self) -> impl Iterator<Item = (NodeId, Instant)> {
+        self.peers
+            .iter()
+            .filter_map(|(peer, state)| Some((peer, state.in_flight.and(state.waiting_since)?)))
+    }
+
     pub fn on_probe_sent(&mut self, now: Instant, peer: NodeId) {
         if let Some(state) = self.peers.get_mut(peer) {
             let since = state.in_flight.map_or(now, |probe| probe.since);

@@ -20,7 +20,8 @@ pub struct ShardStatus {
     /// For each partition, the other owners that may be missing writes: those that are unreachable, or have
     /// not completed an exchange with this node since they returned.
     pub lagging_owners: BTreeMap<Partition, BTreeSet<NodeId>>,
-    /// For each peer in this region, the time of the oldest write that it lacks, and that waits in a hint or has only one copy.
+    /// For each peer in this region, the time of the oldest write that it may lack: one in a hint, one with a single copy,
+    /// or any since the peer has stopped answering.
     pub behind_since: BTreeMap<NodeId, Instant>,
     /// The partitions that all owners had lost, until an operator acknowledges that (rule 19, lost data).
     pub lost_partitions: BTreeSet<Partition>,

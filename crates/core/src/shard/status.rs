@@ -135,7 +135,10 @@ impl Shard {
         };
         let hints = self.shared.hints.index.by_owner().into_iter();
         let hinted = hints.filter_map(|(owner, hints)| Some((owner, to_instant(hints.oldest?))));
-        for (peer, since) in self.shared.deliveries.unconfirmed_writes().chain(hinted) {
+        let unanswered = self.shared.peers.probes.unanswered();
+        for (peer, since) in
+            self.shared.deliveries.unconfirmed_writes().chain(hinted).chain(unanswered)
+        {
             if !self.shared.view.is_in_other_region(peer) {
                 status.record_behind(peer, since);
             }

@@ -165,7 +165,7 @@ pub(super) struct Document {
     silent_peers: Vec<String>,
     /// For each other region, the age of the oldest write that this node has taken and a replica there may lack.
     region_lags_ms: BTreeMap<String, u64>,
-    /// By id, the peers in its region that lack a write which waits in a hint or has only one copy, with the age of the oldest.
+    /// By id, the peers in its region that may lack writes, with the age of the oldest.
     peer_lags_ms: BTreeMap<String, u64>,
     /// The partitions that all owners had lost, until an operator acknowledges that.
     lost_partitions: Vec<u32>,

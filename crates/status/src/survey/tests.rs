@@ -46,7 +46,7 @@ fn member_is_not_fully_replicated_once_it_lags_by_five_seconds() {
     assert_eq!(with_lag(4_900).state, HealthState::Healthy);
     let lagging = with_lag(8_200);
     assert_eq!(lagging.state, HealthState::Degraded);
-    assert_eq!(lagging.what, "n3 lacks writes that are up to 8s old");
+    assert_eq!(lagging.what, "n3 may lack writes that are up to 8s old");
 }
 
 #[test]

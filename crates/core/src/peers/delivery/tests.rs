@@ -42,7 +42,9 @@ fn backlog_lasts_until_an_exchange_that_began_after_its_last_write() {
     deliveries.record_missed(pair, at(7), at(7));
     deliveries.record_missed(pair, at(4), at(9));
     for (exchange, oldest) in [(3, Some(4)), (8, Some(8)), (10, None)] {
+        deliveries.take_missed();
         deliveries.record_caught_up(pair, at(exchange));
+        assert_eq!(deliveries.take_missed().contains(&pair), oldest.is_some());
         assert_eq!(deliveries.unconfirmed_writes().next(), oldest.map(|oldest| (PEER, at(oldest))));
     }
 }

@@ -215,6 +215,17 @@ fn owners_that_lack_a_single_copy_lag() {
 }
 
 #[test]
+fn owner_that_stops_answering_lags_before_it_is_suspected() {
+    run_drill(3, 1, |drill| {
+        drill.wait(30);
+        drill.world.pause_for(2, Duration::from_secs(5));
+        drill.set(0, &key("default", "cart"), "milk", Expiry::Never);
+        drill.wait(1);
+        assert_eq!(peer_lags(drill, 0), [1]);
+    });
+}
+
+#[test]
 fn owner_whose_write_is_in_a_hint_lags() {
     run_drill(4, 1, |drill| {
         let cart = key("default", "cart");
