@@ -119,6 +119,15 @@ impl BranchSet {
         self.0 |= 1 << branch;
     }
 
+    /// Removes and returns up to `count` branches.
+    #[must_use]
+    pub fn take_first(&mut self, count: usize) -> Self {
+        let mut first = Self::default();
+        self.iter().take(count).for_each(|branch| first.insert(branch));
+        self.0 &= !first.0;
+        first
+    }
+
     pub fn iter(self) -> impl Iterator<Item = usize> {
         (0..FAN_OUT).filter(move |branch| self.0 >> branch & 1 == 1)
     }

@@ -5,6 +5,7 @@ mod changes;
 pub mod delivery;
 mod distance;
 mod health;
+pub mod pacing;
 pub mod probes;
 mod sampler;
 

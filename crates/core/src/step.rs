@@ -13,6 +13,7 @@ use crate::object::context::Sealer;
 use crate::object::{ObjectDigest, ObjectKey};
 use crate::peers::budget::{BackgroundBudget, Foreground};
 use crate::peers::delivery::{self, Deliveries, Delivery, DeliveryReason};
+use crate::peers::pacing::{DistantLink, HeldCopy};
 use crate::peers::{DelaySampler, Peers, RequestKind};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{DiskLevel, Effect, Effects, Scan, Timer};
@@ -239,9 +240,38 @@ impl StepContext<'_> {
     /// one. Read repairs and writes for other regions bypass the budget, because they are part of a request.
     pub fn may_deliver(&mut self, to: NodeId, reason: DeliveryReason) -> bool {
         self.peers.is_connected(to)
-            && self.deliveries.has_capacity(to, self.peers.scale(to))
+            && self.has_room(to, reason)
             && (matches!(reason, DeliveryReason::ReadRepair | DeliveryReason::Region)
                 || self.budget.allows(self.now.instant))
+    }
+
+    /// Whether the limits on states in flight admit another. A copy for another region waits for its window later.
+    fn has_room(&mut self, to: NodeId, reason: DeliveryReason) -> bool {
+        let now = self.now.instant;
+        let has_capacity = self.deliveries.has_capacity(to, self.peers.scale(to));
+        let link = self.distant_link(to).filter(|_| reason != DeliveryReason::Region);
+        let Some(link) = link else { return has_capacity };
+        let has_room = link.is_push_due(now) || has_capacity && link.sends.room(now).is_some();
+        if !has_room {
+            self.budget.request_wake();
+        }
+        has_room
+    }
+
+    /// The transfers with a peer, if it is in another region.
+    pub(crate) fn distant_link(&mut self, peer: NodeId) -> Option<&mut DistantLink> {
+        let is_distant = self.view.is_in_other_region(peer) && self.peers.is_connected(peer);
+        is_distant.then(|| self.peers.distant_links.entry(peer).or_default())
+    }
+
+    /// Sends the held copies for which a peer's window has room.
+    pub(crate) fn release_copies(&mut self, to: NodeId) {
+        let now = self.now.instant;
+        while let Some(message) =
+            self.peers.distant_links.get_mut(&to).and_then(|link| link.release(now))
+        {
+            self.send(to, message);
+        }
     }
 
     /// Sends a state to a replica that is missing it, if [`Self::may_deliver`] allows. Returns whether it was
@@ -277,6 +307,7 @@ impl StepContext<'_> {
             self.budget.spend(now, bytes as u64);
         }
         let request = self.ids.next();
+        let deadline = now.after(delivery::timeout(bytes));
         let delivery = Delivery {
             to,
             key: key.clone(),
@@ -284,7 +315,7 @@ impl StepContext<'_> {
             bytes,
             reason,
             sent_at: now,
-            deadline: now.after(delivery::timeout(bytes)),
+            deadline,
         };
         self.deliveries.start(request, delivery);
         let purpose = match reason {
@@ -302,7 +333,17 @@ impl StepContext<'_> {
             more_rows: more_rows.clone(),
             acks: AckMode::Durable,
         };
-        self.send(to, message);
+        match self.distant_link(to) {
+            Some(link) if reason == DeliveryReason::Region => {
+                link.hold(HeldCopy { id: request, message, bytes, since: now, deadline });
+                self.release_copies(to);
+            }
+            Some(link) => {
+                link.start_push(request, bytes, now, deadline);
+                self.send(to, message);
+            }
+            None => self.send(to, message),
+        }
         true
     }
 

@@ -22,6 +22,13 @@ const BATCH_WINDOW: Duration = Duration::from_micros(200);
 /// Describes a message that did not survive an encoding round trip.
 pub(crate) type CodecError = Box<dyn std::error::Error>;
 
+/// The bytes that a message takes in a frame of its own.
+pub(crate) fn frame_len(message: &ShardMessage) -> usize {
+    let mut queue = FrameQueue::new(false);
+    ShardEncoder::default().push(message, &mut queue).expect("it has survived a round trip");
+    queue.len()
+}
+
 #[derive(Debug)]
 pub(crate) struct ShardCodec {
     queue: FrameQueue,

@@ -5,7 +5,8 @@
 //! Each frame has its own delay. Unlike in TCP, frames may be lost, duplicated, delayed for seconds or
 //! reordered even on healthy connections. A cut link either drops a frame or holds it until the link heals,
 //! as TCP does with unacknowledged bytes. A frame reaches only the process that it was sent to, never a later
-//! incarnation. Frames between zones or regions may have extra latency.
+//! incarnation. Frames between zones or regions may have extra latency, and the shards' frames between two regions
+//! may share a limited bandwidth.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -48,6 +49,10 @@ pub struct Network {
     sites: Vec<Site>,
     /// The additional delay of a frame between regions.
     pub region_delay: Duration,
+    /// The bytes per second from one region to another, if they are limited.
+    pub region_bandwidth: Option<u64>,
+    /// When each such link has sent its queue.
+    busy_until: BTreeMap<(Site, Site), Instant>,
     /// The additional delay of the frames in some directions.
     pub lags: BTreeMap<Direction, Duration>,
 }
@@ -62,6 +67,8 @@ impl Network {
             cross_zone_frames: 0,
             sites: Vec::new(),
             region_delay: Duration::ZERO,
+            region_bandwidth: None,
+            busy_until: BTreeMap::new(),
             lags: BTreeMap::new(),
         }
     }
@@ -75,7 +82,14 @@ impl Network {
     /// Creates a network with a random round-trip time of up to 300 ms between regions.
     pub fn with_regions(rng: Rng, sites: Vec<Site>) -> Self {
         let millis = *rng.child("distance").pick(&[1, 35, 35, 75, 150]);
-        Self { sites, region_delay: Duration::from_millis(millis), ..Self::new(rng) }
+        let region_bandwidth =
+            *rng.child("bandwidth").pick(&[None, None, Some(625_000), Some(12_500_000)]);
+        Self {
+            sites,
+            region_delay: Duration::from_millis(millis),
+            region_bandwidth,
+            ..Self::new(rng)
+        }
     }
 
     /// Cuts one direction of a link until the given time.
@@ -122,6 +136,24 @@ impl Network {
         }
         faults.record(FaultKind::HeavyTail);
         self.rng.duration(Duration::from_millis(200), Duration::from_secs(5))
+    }
+
+    /// Queues a frame behind the others between the same regions, and returns how long it takes to leave.
+    pub fn enqueue(
+        &mut self,
+        now: Instant,
+        direction: Direction,
+        bytes: impl FnOnce() -> usize,
+    ) -> Duration {
+        let Some(bandwidth) = self.region_bandwidth else { return Duration::ZERO };
+        let link = (self.sites[direction.from], self.sites[direction.to]);
+        if link.0 == link.1 {
+            return Duration::ZERO;
+        }
+        let time = Duration::from_micros(bytes() as u64 * 1_000_000 / bandwidth);
+        let busy_until = self.busy_until.entry(link).or_default();
+        *busy_until = now.max(*busy_until).after(time);
+        busy_until.since(now)
     }
 
     /// Samples the arrival times of a frame sent now: usually one, none if it is lost, or two if it is

@@ -19,6 +19,7 @@ use smallvec::SmallVec;
 
 use super::Changes;
 use super::distance::{self, is_distant};
+use super::pacing::DistantLink;
 use super::probes::{PROBE_INTERVAL, Probes};
 use crate::collections::{NodeMap, Nodes};
 use crate::identity::NodeId;
@@ -45,6 +46,8 @@ pub struct Peers {
     /// See [`Self::changes`].
     changes: Changes,
     pub probes: Probes,
+    /// The transfers with connected peers in other regions.
+    pub distant_links: BTreeMap<NodeId, DistantLink>,
 }
 
 /// The kind of a request. Latency is tracked per kind, because a put waits for disks and a read does not.
@@ -144,6 +147,7 @@ impl Peers {
     pub fn link_down(&mut self, peer: NodeId) {
         self.changes.record();
         self.connected.remove(peer);
+        self.distant_links.remove(&peer);
         self.unreachable.remove(&peer);
     }
 

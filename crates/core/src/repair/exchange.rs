@@ -31,14 +31,16 @@ mod streams;
 pub(crate) use states::MAX_UNDECIDED_KEYS;
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use states::StateTransfer;
 use streams::Streams;
 
 use crate::encoded::EncodedState;
 use crate::identity::NodeId;
-use crate::merkle::{LeafIndex, TreeSum};
+use crate::merkle::{BranchSet, FAN_OUT, LeafIndex, TreeSum};
 use crate::object::ObjectKey;
+use crate::peers::pacing::Arrival;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{DiskLevel, Effect, Timer};
 use crate::protocol::message::{
@@ -73,6 +75,10 @@ const MAX_LEAVES_NEAR_PEER: usize = 24;
 const TARGET_ITEMS: usize = 64;
 /// How many requests of one exchange may be in flight.
 const MAX_IN_FLIGHT: usize = 4;
+/// The size of the sums of one branch's leaves.
+const BRANCH_BYTES: usize = FAN_OUT * size_of::<TreeSum>();
+/// The usual size of a response with items.
+const ITEMS_BYTES: usize = 4 << 10;
 
 /// The purpose of an exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,6 +104,10 @@ pub struct Exchange {
     is_authoritative: bool,
     /// The completeness that the peer last reported.
     completeness: Completeness,
+    /// Branches that differ, and whose leaves have not been requested.
+    branches: BranchSet,
+    /// The leaves that differ, until those of all branches have arrived.
+    found_leaves: Vec<LeafIndex>,
     /// Leaves that differ and have not been compared in detail.
     leaves: VecDeque<LeafIndex>,
     leaves_per_request: usize,
@@ -197,6 +207,8 @@ impl Exchange {
             deadline: started_at,
             is_authoritative: true,
             completeness: Completeness::Complete,
+            branches: BranchSet::default(),
+            found_leaves: Vec::new(),
             leaves: VecDeque::new(),
             leaves_per_request: INITIAL_LEAVES_PER_REQUEST,
             streams: Streams::default(),
@@ -307,22 +319,7 @@ impl Exchange {
                 self.request_leaves(&theirs, &ring, cx)
             }
             (ExchangeRequest::Leaves(branches), ExchangeResponse::Leaves(theirs)) => {
-                let Some(tree) = cx.replica.trees.merkle(self.partition) else {
-                    return Progress::Aborted;
-                };
-                let Some(mut differing) = compare::differing_leaves(tree, branches, &theirs) else {
-                    return Progress::Aborted;
-                };
-                if self.mode == ExchangeMode::Sync {
-                    self.streams = Streams::for_empty_leaves(
-                        ring.partitions,
-                        self.partition,
-                        tree,
-                        &mut differing,
-                    );
-                }
-                self.leaves = differing.into();
-                self.advance(cx)
+                self.compare_leaves(branches, &theirs, &ring, cx)
             }
             (ExchangeRequest::Items(leaves), ExchangeResponse::Items(theirs)) => {
                 self.compare_items(&leaves, &theirs, &ring, cx)
@@ -409,10 +406,34 @@ impl Exchange {
                 self.advance(cx)
             }
             Some(branches) => {
-                self.send_request(ExchangeRequest::Leaves(branches), cx);
-                Progress::Waiting
+                self.branches = branches;
+                self.advance(cx)
             }
         }
+    }
+
+    fn compare_leaves(
+        &mut self,
+        branches: BranchSet,
+        theirs: &[TreeSum],
+        ring: &Ring,
+        cx: &mut StepContext<'_>,
+    ) -> Progress {
+        let Some(tree) = cx.replica.trees.merkle(self.partition) else { return Progress::Aborted };
+        let Some(differing) = compare::differing_leaves(tree, branches, theirs) else {
+            return Progress::Aborted;
+        };
+        self.found_leaves.extend(differing);
+        if self.branches.is_empty() && self.in_flight.is_empty() {
+            let mut leaves = std::mem::take(&mut self.found_leaves);
+            leaves.sort_unstable();
+            if self.mode == ExchangeMode::Sync {
+                self.streams =
+                    Streams::for_empty_leaves(ring.partitions, self.partition, tree, &mut leaves);
+            }
+            self.leaves = leaves.into();
+        }
+        self.advance(cx)
     }
 
     /// Compares the local items of `leaves` with the peer's.
@@ -469,14 +490,24 @@ impl Exchange {
             let Some(body) = self.next_request(cx) else { break };
             self.send_request(body, cx);
         }
-        let is_compared =
-            self.in_flight.is_empty() && self.leaves.is_empty() && self.streams.is_empty();
+        let is_compared = self.in_flight.is_empty()
+            && self.branches.is_empty()
+            && self.leaves.is_empty()
+            && self.streams.is_empty();
         if is_compared && self.transfer.is_finished() { Progress::Done } else { Progress::Waiting }
     }
 
-    /// The next request, if there is one that the budget allows.
+    /// The next request, if there is one that the budget and the link allow.
     fn next_request(&mut self, cx: &mut StepContext<'_>) -> Option<ExchangeRequest> {
         let (now, scale) = (cx.now.instant, cx.peers.scale(self.peer));
+        let room = cx.distant_link(self.peer).map_or(Some(usize::MAX), |link| link.pulls.room(now));
+        let Some(room) = room else {
+            cx.budget.request_wake();
+            return None;
+        };
+        if !self.branches.is_empty() {
+            return Some(ExchangeRequest::Leaves(self.branches.take_first(room / BRANCH_BYTES)));
+        }
         if !self.leaves.is_empty() && self.transfer.wants_more(scale) {
             let count = self.leaves.len().min(self.leaves_per_request);
             return Some(ExchangeRequest::Items(self.leaves.drain(..count).collect()));
@@ -490,12 +521,12 @@ impl Exchange {
             return None;
         }
         if self.transfer.has_tokens_to_pull() && cx.budget.allows(now) {
-            return Some(ExchangeRequest::States(self.transfer.next_to_pull(scale)));
+            return Some(ExchangeRequest::States(self.transfer.next_to_pull(scale, room)));
         }
         if may_stream && cx.budget.allows_refill(now) {
             return Some(ExchangeRequest::Ranges {
                 ranges: self.streams.pop()?,
-                page_bytes: cx.budget.page_bytes(),
+                page_bytes: cx.budget.page_bytes().min(room.try_into().unwrap_or(u32::MAX)),
             });
         }
         None
@@ -507,7 +538,22 @@ impl Exchange {
         if matches!(body, ExchangeRequest::States(_) | ExchangeRequest::Ranges { .. }) {
             cx.budget.pulls.start(request, self.deadline);
         }
+        let now = cx.now.instant;
+        if let Some(link) = cx.distant_link(self.peer) {
+            link.pulls.start(request, self.expected_bytes(&body), now, self.deadline);
+        }
         self.in_flight.push((request, body));
+    }
+
+    /// The likely size of a request's response.
+    fn expected_bytes(&self, body: &ExchangeRequest) -> usize {
+        match body {
+            ExchangeRequest::Root(_) => 0,
+            ExchangeRequest::Leaves(branches) => branches.iter().count() * BRANCH_BYTES,
+            ExchangeRequest::Items(_) => ITEMS_BYTES,
+            ExchangeRequest::States(tokens) => self.transfer.expected_bytes(tokens.len()),
+            ExchangeRequest::Ranges { page_bytes, .. } => *page_bytes as usize,
+        }
     }
 
     /// Handles the timer, and sets it again if the deadline has been extended.
@@ -557,6 +603,25 @@ impl Exchange {
 }
 
 impl StepContext<'_> {
+    /// Learns about the link from a response, even if no `task` waits for it any more.
+    pub(crate) fn on_exchange_response(
+        &mut self,
+        from: NodeId,
+        request: RequestId,
+        response: &ExchangeResponse,
+        task: Option<RequestId>,
+    ) {
+        let at = self.now.instant;
+        let bytes = total_bytes(response.states());
+        self.budget.pulls.on_arrival(at, bytes, task);
+        let round_trip = self.peers.round_trip(from);
+        if let Some(link) = self.peers.distant_links.get_mut(&from) {
+            let bytes = (bytes > 0).then_some(bytes as usize);
+            link.pulls
+                .finish(request, Arrival { at, service_time: Duration::ZERO, bytes, round_trip });
+        }
+    }
+
     /// When a step that begins now is aborted.
     fn step_deadline(&self) -> Instant {
         self.now.instant.after(self.budget.pulls.step_timeout())

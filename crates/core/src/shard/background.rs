@@ -12,8 +12,9 @@ use super::transfer::{BUSY_POLL_INTERVAL, POLL_INTERVAL};
 use crate::identity::NodeId;
 use crate::peers::budget::AllowanceChange;
 use crate::peers::delivery::{Delivery, DeliveryReason};
+use crate::peers::pacing::Arrival;
 use crate::protocol::effect::{Effect, Scan, Timer};
-use crate::protocol::message::{ReplicateRefusal, ShardMessage};
+use crate::protocol::message::{ReplicateRefusal, RequestId, ShardMessage};
 use crate::protocol::observe::Observation;
 use crate::shard::{Shard, partition_of};
 use crate::step::{Env, Event, Phase};
@@ -53,6 +54,11 @@ impl Shard {
         for delivery in self.shared.deliveries.take_expired(env.now.instant) {
             self.on_delivery_finished(&delivery, Err(()), env);
         }
+        let distant_peers: Vec<NodeId> = self.shared.peers.distant_links.keys().copied().collect();
+        for peer in distant_peers {
+            self.shared.peers.distant_links.entry(peer).or_default().expire(env.now.instant);
+            self.advance_copies(peer, env);
+        }
         let cx = &mut self.shared.context(env);
         cx.budget.pulls.expire(cx.now.instant);
         self.handoff.count(cx);
@@ -86,7 +92,12 @@ impl Shard {
         response: &ShardMessage,
         env: &mut Env<'_>,
     ) -> bool {
-        let ShardMessage::Replicated { request, stage, round, .. } = response else { return false };
+        let ShardMessage::Replicated { request, stage, round, service_time, .. } = response else {
+            return false;
+        };
+        if !self.shared.peers.distant_links.is_empty() {
+            self.on_distant_ack(from, *request, service_time.unwrap_or_default(), env);
+        }
         let Some(delivery) = self.shared.deliveries.end(*request, from) else { return false };
         if *stage == Err(ReplicateRefusal::EarlierRound) {
             let partition = partition_of(&self.shared.view, &delivery.key);
@@ -95,6 +106,34 @@ impl Shard {
         let result = stage.map(|_| ()).map_err(|_| ());
         self.on_delivery_finished(&delivery, result, env);
         true
+    }
+
+    fn on_distant_ack(
+        &mut self,
+        from: NodeId,
+        id: RequestId,
+        service_time: Duration,
+        env: &mut Env<'_>,
+    ) {
+        let round_trip = self.shared.peers.round_trip(from);
+        if let Some(link) = self.shared.peers.distant_links.get_mut(&from) {
+            link.sends
+                .finish(id, Arrival { at: env.now.instant, service_time, bytes: None, round_trip });
+            self.advance_copies(from, env);
+        }
+    }
+
+    /// Leaves the copies that have waited too long to an exchange, and sends the next ones.
+    fn advance_copies(&mut self, peer: NodeId, env: &mut Env<'_>) {
+        let now = env.now.instant;
+        while let Some(id) =
+            self.shared.peers.distant_links.get_mut(&peer).and_then(|link| link.take_overdue(now))
+        {
+            if let Some(delivery) = self.shared.deliveries.end(id, peer) {
+                self.on_delivery_finished(&delivery, Err(()), env);
+            }
+        }
+        self.shared.context(env).release_copies(peer);
     }
 
     /// Handles a delivery that is durable on the receiver, or has failed.

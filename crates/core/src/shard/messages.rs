@@ -12,7 +12,6 @@ use crate::protocol::collect::{CollectResponse, CollectRound};
 use crate::protocol::effect::{Effect, Effects};
 use crate::protocol::message::{AckStage, RequestId, ShardMessage};
 use crate::protocol::probe::{ProbeResponse, ProcessTime};
-use crate::repair::exchange::total_bytes;
 use crate::shard::serve::IncomingWrite;
 use crate::shard::strong::{IncomingPaxos, Origin, Requester};
 use crate::shard::{Shard, partition_of, witness};
@@ -195,11 +194,7 @@ impl Shard {
             | ShardMessage::CollectResponse { request, .. } => {
                 let task = self.tasks.awaiting(request);
                 if let ShardMessage::ExchangeResponse { response, .. } = &message {
-                    self.shared.budget.pulls.on_arrival(
-                        env.now.instant,
-                        total_bytes(response.states()),
-                        task,
-                    );
+                    self.shared.context(env).on_exchange_response(from, request, response, task);
                 }
                 if let Some(task) = task {
                     self.tasks.step(

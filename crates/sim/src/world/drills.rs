@@ -28,6 +28,7 @@ mod renewals;
 mod rescue;
 mod restores;
 mod shared_collections;
+mod slow_links;
 mod slow_replica;
 mod tools;
 mod upgrade;

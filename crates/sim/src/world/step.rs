@@ -314,6 +314,7 @@ impl World {
         let direction = Direction { from: process.node, to: peer };
         let Some(message) = self.transmit(direction, shard, message) else { return };
         let mut delay = self.nodes[process.node].send_delay;
+        delay += self.network.enqueue(self.now, direction, || crate::codec::frame_len(&message));
         if matches!(message, ShardMessage::Replicate { purpose: Purpose::Hint { .. }, .. }) {
             delay += self.network.hint_delay(&mut self.faults);
         }

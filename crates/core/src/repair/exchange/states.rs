@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::ExchangeMode;
 use super::compare::{Differences, Pull};
+use super::{MAX_STATES_BYTES, total_bytes};
 use crate::encoded::EncodedState;
 use crate::identity::NodeId;
 use crate::merkle::TreeSum;
@@ -23,6 +24,8 @@ use crate::token::{Partition, Token};
 const PULL_BATCH_SIZE: usize = 16;
 /// The maximum number of tokens per request to a distant peer.
 const MAX_PULL_BATCH_SIZE: usize = 256;
+/// The size that is assumed for a token's states until some have arrived.
+const INITIAL_BYTES_PER_TOKEN: usize = 4 << 10;
 /// No more states are requested while this many bytes are unsynced.
 const MAX_UNSYNCED_BYTES: usize = 1 << 20;
 /// The maximum number of concurrent Paxos rounds for strong keys.
@@ -67,6 +70,8 @@ pub(super) struct StateTransfer {
     failed_rounds: u64,
     /// States that the peer did not accept.
     failed_pushes: u64,
+    /// The mean size of the states in the last response.
+    bytes_per_token: usize,
 }
 
 /// A response that a correct peer never sends.
@@ -93,6 +98,7 @@ impl StateTransfer {
             failed_pulls: 0,
             failed_rounds: 0,
             failed_pushes: 0,
+            bytes_per_token: INITIAL_BYTES_PER_TOKEN,
         }
     }
 
@@ -110,10 +116,15 @@ impl StateTransfer {
         !self.to_pull.is_empty()
     }
 
-    /// Takes the next batch of tokens to request, and marks them as in flight.
-    pub(super) fn next_to_pull(&mut self, scale: usize) -> Vec<Token> {
-        let next: Vec<_> =
-            std::iter::from_fn(|| self.to_pull.pop_first()).take(batch_size(scale)).collect();
+    /// The likely size of the states of so many tokens.
+    pub(super) fn expected_bytes(&self, tokens: usize) -> usize {
+        MAX_STATES_BYTES.max(self.bytes_per_token).min(tokens * self.bytes_per_token)
+    }
+
+    /// Takes the next batch of tokens to request, with about `max_bytes` at most, and marks them as in flight.
+    pub(super) fn next_to_pull(&mut self, scale: usize, max_bytes: usize) -> Vec<Token> {
+        let count = (max_bytes / self.bytes_per_token).clamp(1, batch_size(scale));
+        let next: Vec<_> = std::iter::from_fn(|| self.to_pull.pop_first()).take(count).collect();
         self.pulling.extend(next.iter().copied());
         next.into_iter().map(|(token, _)| token).collect()
     }
@@ -144,6 +155,7 @@ impl StateTransfer {
         if states.iter().any(|(key, _)| !tokens.contains(&key.token())) {
             return Err(ProtocolError);
         }
+        self.bytes_per_token = (total_bytes(&states) as usize / token_count).max(1);
         let (states, strong_tokens) = self.merge_all(states, round, cx);
         for &token in requested {
             let Some(pull) = self.pulling.remove(&token) else { continue };

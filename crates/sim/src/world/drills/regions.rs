@@ -34,6 +34,7 @@ pub(super) fn run_regions(sizes: &'static [usize], script: impl Fn(&mut Drill)) 
         1,
         |drill| {
             drill.world.network.region_delay = ONE_WAY;
+            drill.world.network.region_bandwidth = None;
             script(drill);
         },
     );

@@ -160,7 +160,7 @@ fn rescued_rows_keep_their_order() {
 }
 
 /// The state of the cluster, and the longest lag that is known.
-fn status(drill: &mut Drill) -> (HealthState, Option<Duration>) {
+pub(super) fn status(drill: &mut Drill) -> (HealthState, Option<Duration>) {
     let cluster = drill.world.remote(0);
     let command =
         drill.world.start_command(async move { query_reports(&cluster, Detail::Sums).await });

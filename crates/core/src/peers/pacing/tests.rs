@@ -1,0 +1,100 @@
+use super::*;
+
+const ROUND_TRIP: Duration = Duration::from_millis(70);
+
+/// A sender that always has 10 kB to send, on a link with one queue.
+struct Flow {
+    window: Window,
+    now: Instant,
+    busy_until: Instant,
+    arrivals: VecDeque<(RequestId, Instant)>,
+    sent: u64,
+}
+
+impl Flow {
+    fn new() -> Self {
+        let now = Instant::default();
+        Self { window: Window::default(), now, busy_until: now, arrivals: VecDeque::new(), sent: 0 }
+    }
+
+    /// Returns the percentage of the bandwidth that was used, and the longest queue.
+    fn run(
+        &mut self,
+        seconds: u64,
+        bytes_per_second: u64,
+        round_trip: Duration,
+    ) -> (u64, Duration) {
+        let sent_before = self.sent;
+        let mut longest = Duration::ZERO;
+        for _ in 0..seconds * 1000 {
+            self.now = self.now.after(Duration::from_millis(1));
+            while let Some((id, at)) = self.arrivals.pop_front_if(|(_, at)| *at <= self.now) {
+                let arrival = Arrival { at, service_time: Duration::ZERO, bytes: None, round_trip };
+                self.window.finish(id, arrival);
+            }
+            while self.window.room(self.now).is_some() {
+                self.sent += 1;
+                let id = RequestId::new(0, self.sent);
+                self.window.start(id, 10_000, self.now, self.now.after(Duration::from_hours(1)));
+                let time = Duration::from_micros(10_000 * 1_000_000 / bytes_per_second);
+                self.busy_until = self.busy_until.max(self.now).after(time);
+                self.arrivals.push_back((id, self.busy_until.after(round_trip)));
+            }
+            longest = longest.max(self.busy_until.since(self.now));
+        }
+        (100 * (self.sent - sent_before) * 10_000 / (seconds * bytes_per_second), longest)
+    }
+}
+
+#[test]
+fn window_fills_any_link_and_keeps_its_queue_short() {
+    for bytes_per_second in [250_000, 625_000, 12_500_000, 50_000_000] {
+        let (percent, queue) = Flow::new().run(20, bytes_per_second, ROUND_TRIP);
+        assert!(percent >= 90, "{percent} % of {bytes_per_second}");
+        assert!(queue <= 3 * TARGET_DELAY, "{queue:?} at {bytes_per_second}");
+    }
+}
+
+#[test]
+fn window_shrinks_with_the_bandwidth() {
+    let mut flow = Flow::new();
+    flow.run(10, 5_000_000, ROUND_TRIP);
+    flow.run(10, 625_000, ROUND_TRIP);
+    let (percent, queue) = flow.run(20, 625_000, ROUND_TRIP);
+    assert!(percent >= 90 && queue <= 3 * TARGET_DELAY, "{percent} %, {queue:?}");
+}
+
+#[test]
+fn window_recovers_on_a_longer_route() {
+    let mut flow = Flow::new();
+    let detour = Duration::from_millis(400);
+    flow.run(10, 625_000, ROUND_TRIP);
+    flow.run(ROUTE_TIME.as_secs() + 60, 625_000, detour);
+    assert!(flow.run(20, 625_000, detour).0 >= 80);
+}
+
+#[test]
+fn slow_start_of_tcp_is_no_queue() {
+    let mut window = Window::default();
+    let round_trip = Duration::from_millis(150);
+    for second in 1..20 {
+        let id = RequestId::new(0, second);
+        let now = Instant::default().after(Duration::from_secs(second));
+        window.start(id, 100_000, now, now.after(Duration::from_secs(5)));
+        let at = now.after(4 * round_trip);
+        window.finish(id, Arrival { at, service_time: Duration::ZERO, bytes: None, round_trip });
+        assert!(window.room(at).is_some());
+    }
+}
+
+#[test]
+fn lost_transfer_frees_its_window_and_one_push_passes_a_full_one() {
+    let at = |seconds| Instant::default().after(Duration::from_secs(seconds));
+    let mut link = DistantLink::default();
+    link.sends.start(RequestId::new(0, 1), 1 << 20, at(0), at(5));
+    assert!(link.sends.room(at(1)).is_none() && link.is_push_due(at(1)));
+    link.start_push(RequestId::new(0, 2), 100, at(1), at(6));
+    assert!(!link.is_push_due(at(1)));
+    link.expire(at(6));
+    assert!(link.sends.room(at(6)).is_some() && link.is_push_due(at(6)));
+}
