@@ -133,8 +133,8 @@ fn check_distinct_addresses(settings: &Settings) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn listen_for_http(address: SocketAddr, flag: &str) -> Result<TcpListener, Failure> {
-    TcpListener::bind(address).await.map_err(|error| {
+fn listen_for_http(address: SocketAddr, flag: &str) -> Result<TcpListener, Failure> {
+    stator_node::bind(address).and_then(TcpListener::from_std).map_err(|error| {
         Failure::new(format!("can't listen on {address} for HTTP: {error}")).with_advice(format!(
             "stop the program that uses the port, or choose another address with {flag}"
         ))
@@ -149,11 +149,11 @@ async fn serve(
     is_empty: bool,
 ) -> Result<StopReason, Failure> {
     let exporter = Exporter::start(settings)?;
-    let mut listeners = HttpListeners::from(listen_for_http(settings.http, "--http").await?);
+    let mut listeners = HttpListeners::from(listen_for_http(settings.http, "--http")?);
     if let Some(address) = settings.admin_address() {
-        listeners.admin = Some(listen_for_http(address, "--admin-port").await?);
+        listeners.admin = Some(listen_for_http(address, "--admin-port")?);
     }
-    let resp_listener = listen_for_resp(settings.resp).await?;
+    let resp_listener = listen_for_resp(settings.resp)?;
     let bound_at = std::time::Instant::now();
     let mut config = node_config(settings, secret);
     if let Some((address, _)) = &resp_listener {
@@ -274,9 +274,9 @@ async fn wait_for_shutdown(mut shutdown_rx: watch::Receiver<()>) {
 }
 
 /// Binds the Redis protocol listener. Returns `None` if it is disabled or the default address is unavailable.
-async fn listen_for_resp(resp: RespListener) -> Result<Option<(SocketAddr, TcpListener)>, Failure> {
+fn listen_for_resp(resp: RespListener) -> Result<Option<(SocketAddr, TcpListener)>, Failure> {
     let Some(address) = resp.address() else { return Ok(None) };
-    match (TcpListener::bind(address).await, resp) {
+    match (stator_node::bind(address).and_then(TcpListener::from_std), resp) {
         (Ok(listener), _) => Ok(Some((address, listener))),
         (Err(error), RespListener::Default(_)) => {
             tracing::warn!(

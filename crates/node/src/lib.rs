@@ -15,6 +15,7 @@
 //! queue is bounded; a thread that can no longer do its work fails the node.
 
 mod backup_pacer;
+mod bind;
 mod calls;
 mod clients;
 mod clock;
@@ -62,6 +63,7 @@ mod wakeups;
 mod warming;
 mod watchdog;
 
+pub use bind::bind;
 pub use clients::ClientConnection;
 pub use clock::cluster_time;
 pub use config::{DiskReserve, Engine, FoundingMode, NodeConfig};

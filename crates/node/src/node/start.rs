@@ -115,10 +115,7 @@ fn validate(config: &NodeConfig) -> Result<(), StartError> {
 }
 
 fn listen(address: SocketAddr) -> Result<TcpListener, StartError> {
-    let listener =
-        TcpListener::bind(address).map_err(|source| StartError::Listen { address, source })?;
-    listener.set_nonblocking(true).map_err(|source| StartError::Listen { address, source })?;
-    Ok(listener)
+    crate::bind(address).map_err(|source| StartError::Listen { address, source })
 }
 
 fn random() -> Result<Random, StartError> {
