@@ -70,8 +70,13 @@ fn survivor_announces_itself_under_each_known_name() {
     let mut sentinel = Redis::connect(&cluster.nodes[1].resp);
     sentinel.command("SENTINEL GET-MASTER-ADDR-BY-NAME shop");
     assert_eq!(sentinel.command("SUBSCRIBE +switch-master"), "[subscribe, +switch-master, :1]");
+    let mut lettuce = Redis::connect(&cluster.nodes[1].resp);
+    lettuce.command("PSUBSCRIBE *");
+    lettuce.command("UNSUBSCRIBE +switch-master");
     cluster.nodes[0].kill();
     let (old, new) = (port(&cluster.nodes[0]), port(&cluster.nodes[1]));
+    let expected = format!("[pmessage, *, +switch-master, shop 127.0.0.1 {old} 127.0.0.1 {new}]");
+    while lettuce.reply() != expected {}
     for name in ["mymaster", "stator", "shop"] {
         let expected = format!("[message, +switch-master, {name} 127.0.0.1 {old} 127.0.0.1 {new}]");
         while sentinel.reply() != expected {}

@@ -56,7 +56,20 @@ impl Command {
 /// combined arguments.
 const MAX_ECHO_BYTES: usize = 128;
 
-/// Builds the "unknown command" error as Redis 7 words it.
+/// The types of Redis that Stator lacks, with their commands.
+const MISSING_TYPES: [(&str, &str); 2] = [
+    (
+        "lists",
+        "BLMOVE BLMPOP BLPOP BRPOP BRPOPLPUSH LINDEX LINSERT LLEN LMOVE LMPOP LPOP LPOS LPUSH LPUSHX LRANGE LREM LSET \
+         LTRIM RPOP RPOPLPUSH RPUSH RPUSHX",
+    ),
+    (
+        "streams",
+        "XACK XADD XAUTOCLAIM XCLAIM XDEL XGROUP XINFO XLEN XPENDING XRANGE XREAD XREADGROUP XREVRANGE XSETID XTRIM",
+    ),
+];
+
+/// Builds the "unknown command" error. It begins as in Redis 7, since clients match that.
 fn unknown_command(arguments: &[Bytes]) -> Failure {
     let truncate = |bytes: &[u8], max: usize| {
         String::from_utf8_lossy(&bytes[..bytes.len().min(max)]).into_owned()
@@ -73,6 +86,10 @@ fn unknown_command(arguments: &[Bytes]) -> Failure {
         text.push_str(&truncate(argument, remaining));
         text.push_str("' ");
         remaining = remaining.saturating_sub(argument.len() + 3);
+    }
+    let has_command = |names: &str| names.split(' ').any(|known| known.eq_ignore_ascii_case(&name));
+    if let Some((kind, _)) = MISSING_TYPES.iter().find(|(_, names)| has_command(names)) {
+        text = format!("{text}({kind} are not supported: keep a Redis for them)");
     }
     Failure::err(text)
 }

@@ -43,8 +43,8 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command::read("ZCOUNT", Exactly(4), "Counts members by score", |call| zcount(call).boxed()),
     Command::read("ZSCORE", Exactly(3), "Returns a score", |call| zscore(call).boxed()),
     Command::read("ZMSCORE", AtLeast(3), "Returns several scores", |call| zmscore(call).boxed()),
-    Command::read("ZRANK", Exactly(3), "Returns a rank", |call| zrank(call, Ascending).boxed()),
-    Command::read("ZREVRANK", Exactly(3), "Returns a rank from the top", |call| {
+    Command::read("ZRANK", AtLeast(3), "Returns a rank", |call| zrank(call, Ascending).boxed()),
+    Command::read("ZREVRANK", AtLeast(3), "Returns a rank from the top", |call| {
         zrank(call, Descending).boxed()
     }),
     Command::read("ZRANGE", AtLeast(4), "Returns a range of members", |call| {
@@ -320,11 +320,26 @@ async fn zmscore(call: Call<'_>) -> CommandResult {
     ))
 }
 
-/// `ZRANK` and `ZREVRANK key member`.
+/// `ZRANK` and `ZREVRANK key member [WITHSCORE]`.
 async fn zrank(call: Call<'_>, order: Order) -> CommandResult {
-    let Some(key) = call.key_to_read(call.arg(1))? else { return Ok(Reply::Null) };
-    let rank = call.db.rank(&key, call.arg(2), order == Descending).await?;
-    Ok(rank.map_or(Reply::Null, |(position, _)| Reply::count(position)))
+    let with_score = match call.args_from(3) {
+        [] => false,
+        [option] if is_option(option, "WITHSCORE") => true,
+        [_] => return Err(Failure::Syntax),
+        _ => return Err(Failure::wrong_arity(&String::from_utf8_lossy(call.arg(0)))),
+    };
+    let rank = match call.key_to_read(call.arg(1))? {
+        Some(key) => call.db.rank(&key, call.arg(2), order == Descending).await?,
+        None => None,
+    };
+    Ok(match (rank, with_score) {
+        (Some((position, score)), true) => {
+            Reply::Array(vec![Reply::count(position), Reply::Score(score.get())])
+        }
+        (Some((position, _)), false) => Reply::count(position),
+        (None, true) => Reply::NullArray,
+        (None, false) => Reply::Null,
+    })
 }
 
 /// `ZRANGE key start stop [BYSCORE] [REV] [LIMIT offset count] [WITHSCORES]` and its older variants.

@@ -21,8 +21,10 @@ fn lookup_ignores_case_and_checks_arity() {
 fn unknown_command_error_matches_redis() {
     assert_eq!(
         error_text("LPUSH list a b"),
-        "unknown command 'LPUSH', with args beginning with: 'list' 'a' 'b' "
+        "unknown command 'LPUSH', with args beginning with: 'list' 'a' 'b' (lists are not supported: keep a Redis for them)"
     );
+    assert!(error_text("xadd log").contains("streams are not supported"));
+    assert_eq!(error_text("LOOK a"), "unknown command 'LOOK', with args beginning with: 'a' ");
     let long = format!("{} {}", "x".repeat(1000), "y".repeat(1000));
     assert!(error_text(&long).len() < 400, "the echoed input is truncated");
 }

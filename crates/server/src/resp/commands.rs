@@ -5,6 +5,7 @@ mod info;
 mod publish;
 mod script;
 pub(super) mod sentinel;
+mod subcommands;
 mod subscribe;
 
 use bytes::Bytes;

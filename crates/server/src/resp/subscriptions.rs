@@ -126,14 +126,19 @@ impl Subscriptions {
         }
     }
 
-    /// Subscribes to Sentinel's announcements if `name` is their channel.
+    /// Subscribes to Sentinel's announcements if `name` is their channel, or a pattern that matches it.
     pub(super) fn follow_failovers(
         &mut self,
         failover: &Failover,
         kind: SubscriptionKind,
         name: &[u8],
     ) {
-        if kind == SubscriptionKind::Channel && name == SWITCH_CHANNEL.as_bytes() {
+        let channel = SWITCH_CHANNEL.as_bytes();
+        let is_match = match kind {
+            SubscriptionKind::Channel => name == channel,
+            SubscriptionKind::Pattern => glob::matches(name, channel),
+        };
+        if is_match {
             self.announcements.get_or_insert_with(|| failover.subscribe());
         }
     }
@@ -169,7 +174,11 @@ impl Subscriptions {
         if self.names(kind).remove(name) {
             self.bytes -= name.len();
         }
-        if !self.channels.contains(SWITCH_CHANNEL.as_bytes()) {
+        let channel = SWITCH_CHANNEL.as_bytes();
+        if self.announcements.is_some()
+            && !self.channels.contains(channel)
+            && !self.patterns.iter().any(|pattern| glob::matches(pattern, channel))
+        {
             self.announcements = None;
         }
         self.release_unused();
@@ -203,8 +212,26 @@ impl Subscriptions {
         tokio::select! {
             messages = next_messages(self.subscriber.as_ref(), node) => messages,
             notifications = next_notifications(self.receiver.as_mut(), batch, node) => notifications,
-            messages = next_announcement(self.announcements.as_mut()) => Ok(SubscriptionEvent::Messages(messages)),
+            announcement = next_announcement(self.announcements.as_mut()) => {
+                let channel = Bytes::from_static(SWITCH_CHANNEL.as_bytes());
+                let messages = announcement.iter().flat_map(|message| self.pushes(&channel, message));
+                Ok(SubscriptionEvent::Messages(Reply::Sequence(messages.collect())))
+            }
         }
+    }
+
+    /// A message once for each subscription that matches its channel.
+    fn pushes(&self, channel: &Bytes, message: &Bytes) -> Vec<Reply> {
+        let push = |kind, parts: &[&Bytes]| {
+            let parts = parts.iter().map(|&part| Reply::Bulk(part.clone()));
+            Reply::Push([Reply::text(kind)].into_iter().chain(parts).collect())
+        };
+        let direct = self.channels.contains(channel).then(|| push("message", &[channel, message]));
+        let patterns = self.patterns.iter().filter(|pattern| glob::matches(pattern, channel));
+        direct
+            .into_iter()
+            .chain(patterns.map(|pattern| push("pmessage", &[pattern, channel, message])))
+            .collect()
     }
 
     /// An upper bound for the work of [`Self::messages`].
@@ -216,24 +243,12 @@ impl Subscriptions {
     pub(super) fn messages(&self, Notification { key, event }: &Notification) -> Reply {
         let mut messages = Vec::new();
         let (name, event) = (key.key().as_bytes(), &Bytes::from_static(event.as_bytes()));
-        let mut push = |kind, parts: &[&Bytes]| {
-            let parts = parts.iter().map(|&part| Reply::Bulk(part.clone()));
-            messages.push(Reply::Push([Reply::text(kind)].into_iter().chain(parts).collect()));
-        };
         for (&database, _) in
             self.followers.iter().filter(|(_, follower)| follower.bucket == *key.bucket())
         {
             for (family, subject, message) in [("keyspace", name, event), ("keyevent", event, name)]
             {
-                let channel = channel(family, database, subject);
-                if self.channels.contains(&channel) {
-                    push("message", &[&channel, message]);
-                }
-                for pattern in
-                    self.patterns.iter().filter(|pattern| glob::matches(pattern, &channel))
-                {
-                    push("pmessage", &[pattern, &channel, message]);
-                }
+                messages.extend(self.pushes(&channel(family, database, subject), message));
             }
         }
         Reply::Sequence(messages)
@@ -244,18 +259,10 @@ const fn memory_bytes(count: usize, name_bytes: usize) -> usize {
     count * ENTRY_OVERHEAD + 2 * name_bytes
 }
 
-async fn next_announcement(receiver: Option<&mut Receiver<Announcement>>) -> Reply {
+async fn next_announcement(receiver: Option<&mut Receiver<Announcement>>) -> Announcement {
     let Some(receiver) = receiver else { return std::future::pending().await };
     // After an error, the next call returns the latest announcement.
-    let messages = receiver.recv().await.unwrap_or_default();
-    let push = |message: &Bytes| {
-        Reply::Push(vec![
-            Reply::text("message"),
-            Reply::text(SWITCH_CHANNEL),
-            Reply::Bulk(message.clone()),
-        ])
-    };
-    Reply::Sequence(messages.iter().map(push).collect())
+    receiver.recv().await.unwrap_or_default()
 }
 
 async fn next_notifications(

@@ -52,6 +52,10 @@ impl Range {
                 order = Order::Descending;
             } else if is_option(arg, "BYSCORE") && variant.is_none() {
                 by = RangeBy::Score;
+            } else if is_option(arg, "BYLEX") && variant.is_none() {
+                return Err(Failure::err(
+                    "ZRANGE BYLEX is not supported: ranges go by rank or by score. Use ZSCAN with MATCH",
+                ));
             } else if let (true, Some(offset), Some(count)) =
                 (is_option(arg, "LIMIT"), options.next(), options.next())
             {

@@ -8,6 +8,7 @@ use stator_redis::database::DATABASE_COUNT;
 use stator_redis::{CommandResult, Failure, Protocol, Reply, parse_integer};
 
 use super::info;
+use super::subcommands::other_subcommand;
 use crate::access::{Caller, Credentials, Requirement};
 use crate::resp::api_state::ApiState;
 use crate::resp::client::Client;
@@ -99,7 +100,7 @@ pub(super) fn acl(api: &ApiState, client: &mut Client, arguments: &[Bytes]) -> C
             };
             Ok(Reply::Array(access.users().map(line).collect()))
         }
-        _ => info::other_subcommand("ACL", &["LIST", "USERS", "WHOAMI"], &arguments[1..]),
+        _ => other_subcommand("ACL", &["LIST", "USERS", "WHOAMI"], &arguments[1..]),
     }
 }
 
@@ -179,7 +180,7 @@ pub(super) fn client(api: &ApiState, client: &mut Client, arguments: &[Bytes]) -
         }
         _ => {
             let usage = ["GETNAME", "ID", "SETINFO <option> <value>", "SETNAME <name>"];
-            info::other_subcommand("CLIENT", &usage, &arguments[1..])
+            other_subcommand("CLIENT", &usage, &arguments[1..])
         }
     }
 }

@@ -11,6 +11,7 @@ use stator_redis::{
     Access, Command, CommandResult, Failure, Handler, Reply, commands, glob, object_key,
 };
 
+use super::subcommands::other_subcommand;
 use crate::locate::location;
 use crate::resp::api_state::ApiState;
 
@@ -19,27 +20,6 @@ pub(super) const REDIS_VERSION: &str = "7.2.0";
 
 /// Values are never evicted.
 const EVICTION_POLICY: &str = "noeviction";
-
-/// The maximum length of a name echoed in an error.
-const MAX_ECHO_LEN: usize = 128;
-
-/// Handles `HELP` and rejects unknown subcommands, as Redis does. `usage` lists the supported ones.
-pub(super) fn other_subcommand(
-    command: &str,
-    usage: &[&'static str],
-    arguments: &[Bytes],
-) -> CommandResult {
-    let name =
-        arguments.first().map(|name| &name[..name.len().min(MAX_ECHO_LEN)]).unwrap_or_default();
-    if name.eq_ignore_ascii_case(b"HELP") {
-        let title = format!("{command} <subcommand> [<arg> ...]. Subcommands are:");
-        let lines = usage.iter().map(|&line| line.to_owned());
-        let lines = std::iter::once(title).chain(lines).map(|line| Reply::Bulk(line.into()));
-        return Ok(Reply::Array(lines.collect()));
-    }
-    let name = String::from_utf8_lossy(name);
-    Err(Failure::err(format!("unknown subcommand '{name}'. Try {command} HELP.")))
-}
 
 /// A supported command with its group.
 struct Row {
@@ -69,6 +49,11 @@ pub(super) fn command(arguments: &[Bytes]) -> CommandResult {
     }
     if is(b"LIST") && names.is_empty() {
         return Ok(Reply::Array(supported_commands().map(|row| lower_name(row.command)).collect()));
+    }
+    if is(b"LIST") && names[0].eq_ignore_ascii_case(b"FILTERBY") {
+        return Err(Failure::err(
+            "COMMAND LIST FILTERBY is not supported: filter the reply of COMMAND LIST",
+        ));
     }
     if is(b"INFO") {
         if names.is_empty() {
@@ -187,13 +172,15 @@ pub(super) fn info(api: &ApiState, arguments: &[Bytes]) -> Reply {
 
 type Lines = Vec<(&'static str, String)>;
 
-fn info_sections(api: &ApiState) -> [(&'static str, Lines); 7] {
+fn info_sections(api: &ApiState) -> [(&'static str, Lines); 8] {
     let view = api.backend.view();
     let ring = view.ring.as_ref();
     let (readiness, reason) = match api.backend.readiness() {
         Readiness::Ready => ("yes", String::new()),
         Readiness::NotReady(reason) => ("no", reason.replace(['\r', '\n'], " ")),
     };
+    // Clients such as ioredis hold their commands back while a server is loading.
+    let is_loading = readiness == "no";
     let uptime = api.started_at.elapsed().as_secs();
     [
         (
@@ -219,6 +206,7 @@ fn info_sections(api: &ApiState) -> [(&'static str, Lines); 7] {
             "Memory",
             vec![("maxmemory", "0".to_owned()), ("maxmemory_policy", EVICTION_POLICY.to_owned())],
         ),
+        ("Persistence", vec![("loading", u8::from(is_loading).to_string())]),
         (
             "Stats",
             vec![

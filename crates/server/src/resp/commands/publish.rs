@@ -6,8 +6,8 @@ use stator_core::protocol::request::RequestError;
 use stator_node::Subscribers;
 use stator_redis::{CommandResult, Failure, Reply};
 
-use super::info::other_subcommand;
 use super::sentinel;
+use super::subcommands::other_subcommand;
 use crate::access::Resource;
 use crate::resp::api_state::ApiState;
 use crate::resp::channels::{self, SubscriptionKind};

@@ -7,7 +7,7 @@ use stator_core::admission::UserId;
 use stator_redis::{CommandResult, Failure, Reply, script_body};
 use stator_script::ScriptError;
 
-use super::info::other_subcommand;
+use super::subcommands::other_subcommand;
 use crate::resp::api_state::ApiState;
 
 /// The time limit for checking that a script compiles, which can take quadratic time. On timeout, the script

@@ -13,7 +13,7 @@ use stator_node::{Readiness, ServiceLevel};
 use stator_redis::{CommandResult, Failure, Reply, glob};
 use stator_status::regions::local_members;
 
-use super::info::other_subcommand;
+use super::subcommands::other_subcommand;
 use crate::resp::api_state::ApiState;
 use crate::resp::channels::SubscriptionKind;
 

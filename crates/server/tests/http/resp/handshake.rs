@@ -45,7 +45,7 @@ async fn client_select_reset_and_quit() {
         ("CLIENT GETNAME", "me"),
         ("CLIENT SETINFO LIB-NAME test", "+OK"),
         ("CLIENT SETINFO LIB-COLOR red", "-ERR Unrecognized option 'LIB-COLOR'"),
-        ("CLIENT KILL x", "-ERR unknown subcommand 'KILL'. Try CLIENT HELP."),
+        ("CLIENT KILL x", "-ERR unknown subcommand 'KILL'. Try CLIENT HELP. Stator doesn't support it: a node keeps no list of its clients; INFO counts them"),
         ("CLIENT ID now", "-ERR wrong number of arguments for 'client|id' command"),
         ("SELECT 32", "-ERR DB index is out of range"),
         ("SELECT -1", "-ERR DB index is out of range"),
@@ -106,7 +106,7 @@ async fn config_get_matches_patterns() {
         ("CONFIG GET maxm*", "[maxmemory, 0, maxmemory-policy, noeviction]"),
         ("CONFIG GET nothing", "[]"),
         ("CONFIG GET", "-ERR wrong number of arguments for 'config|get' command"),
-        ("CONFIG SET save x", "-ERR unknown subcommand 'SET'. Try CONFIG HELP."),
+        ("CONFIG SET save x", "-ERR unknown subcommand 'SET'. Try CONFIG HELP. Stator doesn't support it: settings are read when a node starts"),
     ])
     .await;
 }
@@ -122,6 +122,7 @@ async fn info_filters_by_section() {
         assert!(info.contains(part), "{part} is not in {info}");
     }
     assert!(info.contains("not_ready_because:no ring yet\\r\\n"), "{info}");
+    assert!(info.contains("\\nloading:1\\r"), "{info}");
     let _second = api.connect().await;
     while !conn.call("INFO clients").await.contains("connected_clients:2\\r\\n") {}
     for field in ["arch_bits:64", "maxmemory_policy:noeviction", "cluster_enabled:0"] {
