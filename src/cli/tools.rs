@@ -35,7 +35,7 @@ pub(crate) struct ImportArgs {
     /// JSON Lines: store each object in the bucket given on its line
     #[arg(long, conflicts_with = "bucket")]
     pub(crate) all: bool,
-    /// CSV or plain JSON records: store each record as JSON, under the key in this column or field
+    /// CSV or plain JSON records: store each record as JSON, under the key in this column, field or path
     #[arg(long, value_name = "NAME", conflicts_with = "all")]
     pub(crate) key_field: Option<String>,
     /// CSV: the character between cells, or `tab` [default: detected]

@@ -10,6 +10,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use bytes::Bytes;
+use flate2::bufread::MultiGzDecoder;
 use stator_backup::import::{self, Address, Input, Layout, RdbOptions, Redis, Stream, Syntax};
 use stator_backup::{MARKER_FILE, is_rdb};
 use stator_core::lifecycle::Databases;
@@ -20,11 +21,13 @@ use crate::cli::{Format, ImportArgs};
 use crate::commands::files::{self, Bar};
 use crate::failure::{CommandResult, Failure};
 
+const GZIP_MAGIC: &[u8] = &[0x1F, 0x8B];
+
 /// The source of an import.
 enum Source {
     Folder,
-    /// JSON or CSV.
-    Text(Input),
+    /// JSON or CSV, with the syntax if the flags or the name imply one.
+    Text(Input, Option<Syntax>),
     Rdb(Input),
     Redis(Address),
 }
@@ -50,8 +53,8 @@ pub(super) async fn run(args: ImportArgs) -> CommandResult {
     let tls = args.connection.certificates.read()?;
     let (path, encoding) = (args.source.clone(), args.encoding);
     let stream = match (source, bucket) {
-        (Source::Text(input), bucket) => {
-            Stream::Text { input, path, encoding, layout: layout(&args, bucket) }
+        (Source::Text(input, syntax), bucket) => {
+            Stream::Text { input, path, encoding, layout: layout(&args, bucket, syntax) }
         }
         (Source::Rdb(input), Some(bucket)) => {
             let options = RdbOptions { bucket, db: args.db.unwrap_or(0), as_json: args.as_json };
@@ -71,19 +74,17 @@ pub(super) async fn run(args: ImportArgs) -> CommandResult {
     totals::exit_status(&totals)
 }
 
-fn layout(args: &ImportArgs, bucket: Option<Bytes>) -> Layout {
+fn layout(args: &ImportArgs, bucket: Option<Bytes>, syntax: Option<Syntax>) -> Layout {
     match (args.key_field.clone(), bucket) {
-        (Some(key_field), Some(bucket)) => {
-            Layout::Records { bucket, key_field, syntax: syntax(args) }
-        }
+        (Some(key_field), Some(bucket)) => Layout::Records { bucket, key_field, syntax },
         (_, bucket) => Layout::Lines { bucket },
     }
 }
 
 /// The syntax implied by the flags or the file extension.
-fn syntax(args: &ImportArgs) -> Option<Syntax> {
-    let extension = args.source.extension().unwrap_or_default().to_ascii_lowercase();
-    let is_json = extension == "json" || files::is_jsonl(&args.source);
+fn syntax(args: &ImportArgs, name: &Path) -> Option<Syntax> {
+    let extension = name.extension().unwrap_or_default().to_ascii_lowercase();
+    let is_json = extension == "json" || files::is_jsonl(name);
     if args.format == Some(Format::Jsonl) || is_json && args.separator.is_none() {
         return Some(Syntax::Json);
     }
@@ -101,8 +102,9 @@ impl Source {
         if args.format.is_none() {
             reject_mistaken_source(path)?;
         }
-        let is_text = syntax(args).is_some() || args.key_field.is_some();
-        let is_known = is_text || path.extension() == Some(OsStr::new("rdb"));
+        let is_known = syntax(args, path).is_some()
+            || args.key_field.is_some()
+            || path.extension() == Some(OsStr::new("rdb"));
         let is_stdin = path == Path::new("-") && args.format != Some(Format::Files);
         if args.format == Some(Format::Files)
             || !is_stdin && (path.is_dir() || !(path.exists() || is_known))
@@ -110,26 +112,35 @@ impl Source {
             return Ok(Self::Folder);
         }
         let read_error = |error| Failure::new(format!("can't read {}: {error}", path.display()));
-        let mut file: Box<dyn Read + Send> = if is_stdin {
+        let file: Box<dyn Read + Send> = if is_stdin {
             Box::new(std::io::stdin())
         } else {
             Box::new(File::open(path).map_err(read_error)?)
         };
-        let mut header = Vec::new();
-        file.by_ref().take(16).read_to_end(&mut header).map_err(read_error)?;
+        let (mut header, mut input) = peek(file).map_err(read_error)?;
+        let is_gzip = header.starts_with(GZIP_MAGIC);
+        if is_gzip {
+            (header, input) = peek(Box::new(MultiGzDecoder::new(input))).map_err(read_error)?;
+        }
         if let Some(program) = decompressor(&header) {
-            let name = path.display();
-            return Err(Failure::usage(format!("{name} is compressed")).with_advice(format!(
-                "unpack it on the way: `{program} -c {name} | stator import BUCKET -`"
-            )));
+            let name = shell_path(path);
+            let command = if is_gzip {
+                format!("gunzip -c {name} | {program}")
+            } else {
+                format!("{program} -c {name}")
+            };
+            return Err(Failure::usage(format!("{} is compressed", path.display())).with_advice(
+                format!("unpack it on the way: `{command} | stator import BUCKET -`"),
+            ));
         }
         import::refuse_commands(path, &header)?;
-        let is_rdb = is_rdb(&header);
-        let input = BufReader::new(Box::new(Cursor::new(header).chain(file)) as Box<_>);
-        if is_rdb && args.format.is_none() {
+        if is_rdb(&header) && args.format.is_none() {
             return Ok(Self::Rdb(input));
         }
-        if args.key_field.is_none() && matches!(syntax(args), Some(Syntax::Csv { .. })) {
+        let has_suffix =
+            is_gzip && path.extension().is_some_and(|suffix| suffix.eq_ignore_ascii_case("gz"));
+        let syntax = syntax(args, &if has_suffix { path.with_extension("") } else { path.clone() });
+        if args.key_field.is_none() && matches!(syntax, Some(Syntax::Csv { .. })) {
             return Err(Failure::usage(format!(
                 "the key column of {} is not named",
                 path.display()
@@ -137,8 +148,11 @@ impl Source {
             .with_advice("add --key-field NAME, with a name from its header"));
         }
         // For any other regular file, the user may have meant to store it as a single object.
-        if is_text || is_stdin || !path.is_file() {
-            Ok(Self::Text(input))
+        if syntax.is_some() || args.key_field.is_some() || is_stdin || !path.is_file() {
+            Ok(Self::Text(input, syntax))
+        } else if is_gzip {
+            Err(Failure::usage(format!("the name {} doesn't tell what the file holds", path.display()))
+                .with_advice("add --key-field NAME for records, or --format jsonl for an export. To store it as it is, use `stator put`"))
         } else {
             Ok(Self::Folder)
         }
@@ -147,11 +161,18 @@ impl Source {
     const fn name(&self) -> &'static str {
         match self {
             Self::Folder => "a folder",
-            Self::Text(_) => "JSON or CSV",
+            Self::Text(..) => "JSON or CSV",
             Self::Rdb(_) => "an RDB file",
             Self::Redis(_) => "Redis",
         }
     }
+}
+
+/// Returns the first bytes of an input, and the whole input.
+fn peek(mut input: Box<dyn Read + Send>) -> std::io::Result<(Vec<u8>, Input)> {
+    let mut header = Vec::new();
+    input.by_ref().take(16).read_to_end(&mut header)?;
+    Ok((header.clone(), BufReader::new(Box::new(Cursor::new(header).chain(input)))))
 }
 
 fn is_redis_database(bucket: &[u8]) -> bool {
@@ -191,7 +212,7 @@ fn decompressor(header: &[u8]) -> Option<&'static str> {
 /// Rejects flags that don't apply to the source, rather than silently ignoring them.
 fn check_flags(source: &Source, args: &ImportArgs) -> Result<(), Failure> {
     let (is_folder, is_text) =
-        (matches!(source, Source::Folder), matches!(source, Source::Text(_)));
+        (matches!(source, Source::Folder), matches!(source, Source::Text(..)));
     let checks = [
         ("--exclude", !args.exclude.is_empty() && !is_folder),
         ("--all", args.all && !is_text),

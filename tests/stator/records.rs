@@ -1,5 +1,6 @@
 //! CSV and plain JSON records are imported under their key field, and errors suggest a fix.
 
+use std::io::Write;
 use std::path::Path;
 
 use crate::harness::{Node, Request, assert_success, json, run, stderr, wait_until};
@@ -35,6 +36,44 @@ fn csv_and_json_records_become_documents() {
         assert_eq!(output.status.code(), Some(code));
         assert!(stderr(&output).contains("--key-field NAME"), "{}", stderr(&output));
     }
+}
+
+fn gzip(text: &str) -> Vec<u8> {
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    encoder.write_all(text.as_bytes()).expect("it writes to memory");
+    encoder.finish().expect("it writes to memory")
+}
+
+#[test]
+fn gzipped_files_are_unpacked_unless_they_are_in_a_folder() {
+    let (dir, node) = Node::standalone(&[]);
+    let import = |arguments: &[&str]| node.cli(&[&["import", "--json"], arguments].concat());
+    let parts = [
+        gzip("{\"Item\":{\"id\":{\"S\":\"a\"}}}\n"),
+        gzip("{\"Item\":{\"id\":{\"N\":\"1\"},\"n\":{}}}\n"),
+    ];
+    let lines =
+        [gzip("{\"key\":\"a\",\"text\":\"1\"}\n"), gzip("{\"key\":\"b\",\"text\":\"2\"}\n")]
+            .concat();
+    let folder = dir.path().join("export");
+    std::fs::create_dir(&folder).expect("writable");
+    let items = write(&folder, "items.json.gz", &parts[0]);
+    assert_eq!(json(&import(&["items", &items, "--key-field", "Item.id.S"]))["objects"], 1);
+    assert_success(
+        &node.cli_with_stdin(&["import", "items", "-", "--key-field", "Item.id.N"], &parts[1]),
+    );
+    assert_success(&node.cli(&["get", "items", "1"]));
+    let export = write(dir.path(), "export.jsonl.gz", &lines);
+    assert_eq!(json(&import(&["lines", &export]))["objects"], 2, "both members are read");
+
+    let cut = write(dir.path(), "cut.jsonl.gz", &lines[..lines.len() - 3]);
+    assert_eq!(import(&["cut", &cut]).status.code(), Some(1));
+    assert_eq!(
+        import(&["unknown", &write(dir.path(), "photos.tar.gz", &lines)]).status.code(),
+        Some(2)
+    );
+    assert_success(&import(&["files", folder.to_str().expect("plain")]));
+    assert_eq!(node.send(&Request::get("/v1/kv/files/items.json.gz")).body, parts[0]);
 }
 
 #[test]

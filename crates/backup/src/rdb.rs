@@ -139,8 +139,9 @@ impl<R: Read> Rdb<R> {
                 245 => drop(input.string()?),
                 243 if !self.reader.is_valkey => self.reader.skip_metadata()?,
                 247 => self.reader.skip_module()?,
-                // The next key's LRU idle time or LFU frequency.
-                248 => drop(input.count()?),
+                // The next key's LRU idle time, or in Redis Enterprise its rank in the cache, or its slot.
+                248 | 107 | 121 => drop(input.count()?),
+                // The next key's LFU frequency.
                 249 => drop(input.byte()?),
                 // An auxiliary field that describes the server.
                 250 => match (&input.string()?[..], &input.string()?[..]) {

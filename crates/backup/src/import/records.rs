@@ -6,8 +6,10 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 
 use bytes::Bytes;
+use serde_json::value::RawValue;
 use stator_client::StoredValue;
 use stator_client::human::counted;
+use stator_core::quote::shell_word;
 use stator_tool::failure::Failure;
 use stator_tool::keys::format_key;
 
@@ -74,7 +76,7 @@ impl<'a> Records<'a> {
     fn extract_key(&self, record: &str) -> Result<String, String> {
         let (names, values): (Vec<_>, Vec<_>) = line::members(record)?.into_iter().unzip();
         let field = &self.key_field;
-        let Some(index) = csv::position_of(field, &names) else {
+        let Some(value) = find_field(field, &names, &values) else {
             let is_wrapper = values.iter().any(|value| {
                 value
                     .get()
@@ -83,6 +85,8 @@ impl<'a> Records<'a> {
             });
             let advice = if is_wrapper {
                 ": if one holds the records, select it with `jq .NAME`"
+            } else if values.iter().any(|value| value.get().starts_with('{')) {
+                ": for a nested field, write its path, such as Item.id.S"
             } else {
                 ""
             };
@@ -91,8 +95,15 @@ impl<'a> Records<'a> {
                 csv::describe_missing(field, &names)
             ));
         };
-        line::scalar_text(values[index])
-            .ok_or_else(|| format!("its key, {field:?}, must be a string or a number"))
+        line::scalar_text(value).ok_or_else(|| {
+            let advice = match line::members(value.get()).as_deref() {
+                Ok([(name, _)]) => {
+                    format!(": write --key-field {}", shell_word(format!("{field}.{name}")))
+                }
+                _ => String::new(),
+            };
+            format!("its key, {field:?}, must be a string or a number{advice}")
+        })
     }
 
     pub(super) fn read_csv(
@@ -335,6 +346,22 @@ impl Header {
         row.get(self.key_column).is_some_and(|key| *key == self.cells[self.key_column])
             || self.count_shared_names(row) > 1
     }
+}
+
+/// Finds a member by its name, or else by a path of names with dots between them, such as `_id.$oid`.
+fn find_field<'a>(
+    path: &str,
+    names: &[impl AsRef<str>],
+    values: &[&'a RawValue],
+) -> Option<&'a RawValue> {
+    let member = |name: &str| csv::position_of(name, names).map(|index| values[index]);
+    member(path).or_else(|| {
+        path.match_indices('.').find_map(|(dot, _)| {
+            let members = line::members(member(&path[..dot])?.get()).ok()?;
+            let (names, values): (Vec<_>, Vec<_>) = members.into_iter().unzip();
+            find_field(&path[dot + 1..], &names, &values)
+        })
+    })
 }
 
 /// Whether a cell looks like an ID that was reformatted as a float, such as `12.0` or `1.23457E+11`.

@@ -7,6 +7,7 @@
 mod address;
 mod cluster;
 mod connection;
+mod info;
 
 use std::time::{Duration, SystemTime};
 
@@ -22,6 +23,7 @@ pub use self::address::Address;
 pub(super) use self::cluster::SLOTS;
 use self::cluster::SlotMap;
 use self::connection::Connection;
+use self::info::ServerInfo;
 use super::intake::{Intake, Record};
 use super::keys;
 use crate::rdb::{self, Value};
@@ -46,8 +48,21 @@ pub(super) async fn read(source: Redis, intake: Intake) -> Result<(), Failure> {
     if let Some(slots) = SlotMap::read(&mut redis).await? {
         return source.read_cluster(slots, &intake).await;
     }
+    let info = ServerInfo::read(&mut redis).await;
+    if info.is_unsynced_replica() {
+        let server = &source.address.server;
+        return Err(Failure::new(format!("{server} is a replica that has never synced with its master")).with_advice(
+            "import from the master, or wait until `redis-cli info replication` shows master_link_status:up. To import the \
+             replica's own keys, send it `REPLICAOF NO ONE` first",
+        ));
+    }
+    if info.is_cut_off() {
+        intake
+            .note("this replica has lost its master, so it may lack recent writes".to_owned())
+            .await?;
+    }
     let keys = source.read_server(&mut redis, &intake).await?;
-    let other_dbs = other_databases(&mut redis, source.address.db).await;
+    let other_dbs: Vec<_> = info.databases().filter(|(db, _)| *db != source.address.db).collect();
     if keys == 0 && other_dbs.is_empty() {
         let note = "this database is empty; `redis-cli info keyspace` shows which have keys";
         intake.note(note.to_owned()).await?;
@@ -59,22 +74,6 @@ pub(super) async fn read(source: Redis, intake: Intake) -> Result<(), Failure> {
             .await?;
     }
     Ok(())
-}
-
-/// Fetches the key counts of the other databases. Empty if the user may not run `INFO`.
-async fn other_databases(redis: &mut Connection, current_db: u64) -> Vec<(u64, u64)> {
-    let Ok(BytesFrame::BulkString(info)) = redis.call(&[b"INFO", b"keyspace"]).await else {
-        return Vec::new();
-    };
-    let parse_line = |line: &str| {
-        let (db, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
-        Some((db.parse().ok()?, rest.split(',').next()?.parse().ok()?))
-    };
-    let info = String::from_utf8_lossy(&info);
-    info.lines()
-        .filter_map(parse_line)
-        .filter(|(db, keys)| *db != current_db && *keys > 0)
-        .collect()
 }
 
 /// Parses a `SCAN` reply into its cursor and keys.

@@ -269,3 +269,21 @@ fn record_beyond_memory_buffer_arrives_whole() {
         assert!(records(file).objects.values().eq([&long, NOAH]));
     }
 }
+
+#[test]
+fn key_field_may_be_a_path() {
+    let by = |path: &str, file: &'static str| {
+        let layout =
+            Layout::Records { bucket: "b".into(), key_field: path.to_owned(), syntax: None };
+        read(Cursor::new(file), None, layout)
+    };
+    let dynamo = r#"{"Item":{"id":{"S":"7"},"city":{"S":"Oslo"}}}"#;
+    assert_outcome(&by("Item.id.S", dynamo), true, &["7"], "");
+    assert_eq!(by("Item.id.S", dynamo).objects["7"], dynamo);
+    assert_outcome(&by("id", dynamo), false, &[], "write its path");
+    let mongo = r#"{"_id":{"$oid":"65a1"}} {"_id":12}"#;
+    assert_outcome(&by("_id.$oid", mongo), false, &["65a1"], "it has no field");
+    assert_outcome(&by("_id", mongo), false, &["12"], "write --key-field '_id.$oid'");
+    assert_outcome(&by("a.b", r#"{"a":{"b":1},"a.b":2}"#), true, &["2"], "");
+    assert_outcome(&by("a.b.c", r#"{"a":{"x":1},"a.b":{"c":3}}"#), true, &["3"], "");
+}

@@ -167,6 +167,19 @@ fn rdb_file(content: &[&[u8]]) -> Vec<u8> {
     [&b"REDIS0011"[..], &content.concat(), &[0xFF], &[0; 8]].concat()
 }
 
+#[test]
+fn annotations_of_redis_enterprise_are_skipped() {
+    let file =
+        rdb_file(&[b"\x79\x7F\xFF", b"\xFC", &[7, 0, 0, 0, 0, 0, 0, 0], b"\x6B\x05\0\x01k\x01v"]);
+    let expected = Entry {
+        db: 0,
+        key: b"k".to_vec(),
+        expires_at: Some(7),
+        value: Value::String(b"v".to_vec()),
+    };
+    assert_eq!(read(&file, false).expect("a valid file"), [expected]);
+}
+
 /// A hash keeps the field-expiry encoding even after its last field expiry is removed.
 #[test]
 fn ttl_hash_without_expiring_field_keeps_fields() {
