@@ -2,11 +2,37 @@
 # will soon if nobody acts; `severity: ticket` for what the cluster lives with for a while.
 #
 # Each alert says in `reason` what it means and in `action` what to do; docs/troubleshooting.md says more.
+# `last_over_time` keeps a page firing for an hour if its node falls silent.
 # The metrics are those of docs/reference/metrics.md; a test holds this file to it.
 
 groups:
   - name: stator-nodes
     rules:
+      # The other pages need a node that reports. The targets themselves vanish if they are discovered.
+      - alert: StatorClusterDown
+        expr: >-
+          count by (job) (up{job="stator"}) unless on (job) stator_ready == 1
+          or absent(up{job="stator"})
+        for: 2m
+        labels: { severity: page }
+        annotations:
+          summary: "no node of {{ $labels.job }} is ready"
+          reason: >-
+            All nodes are down or not ready, or Prometheus can't scrape any of them: check its targets
+            for an expired certificate or a revoked token.
+          action: "Start the nodes on their data directories, in any order. `GET /readyz` says what a running one lacks."
+
+      - alert: StatorRegionDown
+        expr: >-
+          max by (job, region) (stator_region_members_up)
+          <= clamp_max(min by (job, region) (stator_region_members_down), 1)
+        for: 2m
+        labels: { severity: page }
+        annotations:
+          summary: "region {{ $labels.region }} is down or cut off"
+          reason: "The other regions reach too few of its nodes for a quorum. Its latest writes may exist only there."
+          action: "Start its nodes, or repair the network. If it won't return soon, send its clients to another region."
+
       - alert: StatorNodeUnreachable
         expr: up{job="stator"} == 0
         for: 30s
@@ -189,7 +215,7 @@ groups:
           action: "Restart the other owners of those partitions (`GET /v1/node`, set_aside)."
 
       - alert: StatorPartitionsLost
-        expr: stator_partitions_lost > 0
+        expr: last_over_time(stator_partitions_lost[1h]) > 0
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} serves partitions that all their owners had lost"
@@ -293,7 +319,7 @@ groups:
           action: "Find the writer with `stator_bucket_requests_total` or `stator du`, and limit it or add disk space."
 
       - alert: StatorDiskNearlyFull
-        expr: stator_disk_reserve_reached == 1
+        expr: last_over_time(stator_disk_reserve_reached[1h]) == 1
         for: 1m
         labels: { severity: page }
         annotations:
@@ -302,7 +328,7 @@ groups:
           action: "Free some space, or give it a larger disk. It then accepts values again automatically."
 
       - alert: StatorDiskStalled
-        expr: stator_disk_stalled == 1
+        expr: last_over_time(stator_disk_stalled[1h]) == 1
         for: 1m
         labels: { severity: page }
         annotations:
@@ -347,6 +373,28 @@ groups:
           summary: "The certificate of {{ $labels.instance }} expires within two weeks"
           reason: "It was not renewed, or the renewed one can't be used, which the node's log then explains."
           action: "Replace the files of `tls_cert` and `tls_key`. The node uses them without a restart."
+
+      # Certificates that live for only a day or two are renewed later than this first limit.
+      - alert: StatorCertificateNotRenewed
+        expr: >-
+          last_over_time(stator_certificate_expiry_timestamp_seconds[1h]) - time()
+          < 6 * 3600 + 42 * 3600 * (changes(stator_certificate_expiry_timestamp_seconds[2d]) == bool 0)
+        for: 10m
+        labels: { severity: page }
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} is about to expire"
+          reason: "Less than two days are left. Then clients refuse to connect, and so does Prometheus."
+          action: "Replace the files of `tls_cert` and `tls_key`. The node uses them without a restart."
+
+      # For a daily backup. The nodes that know of the last one may be silent.
+      - alert: StatorBackupsStopped
+        expr: time() - (max by (job) (max_over_time(stator_backup_completed_timestamp_seconds[3d])) > 0) > 50 * 3600
+        for: 10m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.job }} has missed two backups in a row"
+          reason: "`stator backup` has worked before, but no longer runs, fails, or reports gaps."
+          action: "Read the log of the backup job, and run it again."
 
       # For a daily backup. It also fires if there never was one: remove it if you take none.
       - alert: StatorBackupOverdue

@@ -1,5 +1,6 @@
 //! Cluster metrics as seen by this node: members, fault tolerance and ring changes.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use stator_core::membership::admin::{ChangeStatus, ClusterStatus, MemberState};
@@ -51,6 +52,37 @@ fn members(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Resul
         snapshot.cluster.iter().flat_map(|cluster| {
             STATES.map(|state| (label("state", state_name(state)), count(cluster, state)))
         }),
+    )?;
+    other_regions(snapshot, page)
+}
+
+/// A region that is gone can't report that, so the others do.
+fn other_regions(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
+    let view = &snapshot.view;
+    let members = snapshot.cluster.iter().flat_map(|cluster| &cluster.members);
+    let mut up = BTreeMap::new();
+    let mut down = BTreeMap::new();
+    for member in members.filter(|member| view.is_in_other_region(member.id)) {
+        let name = view.ring.as_ref().and_then(|ring| ring.region_name(ring.region_of(member.id)?));
+        let Some(name) = name else { continue };
+        let is_down = member.state == MemberState::Down;
+        *up.entry(name).or_default() += flag(!is_down);
+        *down.entry(name).or_default() += flag(is_down);
+    }
+    let by_region = |counts: BTreeMap<&str, f64>| {
+        let series =
+            counts.into_iter().map(|(name, count)| (label("region", name.to_owned()), count));
+        series.collect::<Vec<_>>()
+    };
+    page.gauges(
+        "stator_region_members_up",
+        "Members of another region that this node can reach.",
+        by_region(up),
+    )?;
+    page.gauges(
+        "stator_region_members_down",
+        "Members of another region that this node considers down.",
+        by_region(down),
     )
 }
 
