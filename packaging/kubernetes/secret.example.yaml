@@ -1,7 +1,7 @@
 # The three secrets that the manifests use. They are not part of the kustomization, so that nobody applies these values;
 # packaging/README.md creates them with kubectl.
 #
-# The cluster secret, as `stator secret` prints it. Change it in three rounds, and restart all pods after each:
+# The cluster secret, as `stator secret` prints it. Change it in three rounds, and replace all pods after each:
 #   1. two lines: old, new
 #   2. two lines: new, old (then distribute new client keys)
 #   3. one line: new

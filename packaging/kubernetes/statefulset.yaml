@@ -9,9 +9,8 @@ spec:
   replicas: 6
   # All at once: the founder waits for the others, and a pod is ready only after the operator's commit.
   podManagementPolicy: Parallel
-  updateStrategy: { type: RollingUpdate }
-  # Time to deliver hints before the next pod is replaced.
-  minReadySeconds: 30
+  # A rolling update ignores the disruption budget, and would stop a second pod while one is down. Run ./roll after a change.
+  updateStrategy: { type: OnDelete }
   selector:
     matchLabels: { app.kubernetes.io/name: stator }
   template:
@@ -96,6 +95,8 @@ spec:
             - name: POD_NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - { name: STATOR_NAME, value: $(POD_NAME) }
+            # Otherwise there is one for each core of the machine, and each takes memory. Raise it with the limit below.
+            - { name: STATOR_SHARDS, value: "4" }
             # /readyz fails first, and the ports stay open until services have taken the pod out.
             - { name: STATOR_SHUTDOWN_DELAY, value: 10s }
             # Probes get through there while clients flood the other ports.
