@@ -19,7 +19,7 @@ use smallvec::SmallVec;
 
 use super::Changes;
 use super::distance::{self, is_distant};
-use super::pacing::DistantLink;
+use super::pacing::{Arrival, DistantLink};
 use super::probes::{PROBE_INTERVAL, Probes};
 use crate::collections::{NodeMap, Nodes};
 use crate::identity::NodeId;
@@ -197,6 +197,13 @@ impl Peers {
     /// The round trip to a peer; zero if it is unknown.
     pub fn round_trip(&self, peer: NodeId) -> Duration {
         Duration::from_micros(self.probes.status(peer).1)
+    }
+
+    /// Describes a response from a distant peer that has just arrived.
+    pub fn arrival(&self, peer: NodeId, at: Instant) -> Arrival {
+        let round_trip = self.round_trip(peer);
+        let probe_time = self.probes.latest_time(peer, at);
+        Arrival { at, service_time: Duration::ZERO, bytes: None, round_trip, probe_time }
     }
 
     /// Whether `peer` is distant, compared with the nearest majority of `owners`.

@@ -168,6 +168,13 @@ impl Probes {
             .map_or((false, 0), |state| (state.probation > 0, state.round_trip_micros()))
     }
 
+    /// The round trip of the latest probe, or the age of the one in flight if that is more.
+    pub fn latest_time(&self, peer: NodeId, now: Instant) -> Duration {
+        let Some(state) = self.peers.get(peer) else { return Duration::ZERO };
+        let age = state.in_flight.map(|probe| now.since(probe.since));
+        age.max(state.last_probe_time).unwrap_or_default()
+    }
+
     /// The peers that are being probed for want of any response, with the time of the first request since.
     pub fn unanswered(&self) -> impl Iterator<Item = (NodeId, Instant)> {
         self.peers

@@ -31,7 +31,6 @@ mod streams;
 pub(crate) use states::MAX_UNDECIDED_KEYS;
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use states::StateTransfer;
 use streams::Streams;
@@ -539,20 +538,23 @@ impl Exchange {
             cx.budget.pulls.start(request, self.deadline);
         }
         let now = cx.now.instant;
+        let bytes = self.expected_bytes(&body, cx.budget.pulls.response_bytes() as usize);
         if let Some(link) = cx.distant_link(self.peer) {
-            link.pulls.start(request, self.expected_bytes(&body), now, self.deadline);
+            link.pulls.start(request, bytes, now, self.deadline);
         }
         self.in_flight.push((request, body));
     }
 
-    /// The likely size of a request's response.
-    fn expected_bytes(&self, body: &ExchangeRequest) -> usize {
+    /// The likely size of a request's response. One with states has at least one, so it may be as large as the `recent` ones.
+    fn expected_bytes(&self, body: &ExchangeRequest, recent: usize) -> usize {
         match body {
             ExchangeRequest::Root(_) => 0,
             ExchangeRequest::Leaves(branches) => branches.iter().count() * BRANCH_BYTES,
             ExchangeRequest::Items(_) => ITEMS_BYTES,
-            ExchangeRequest::States(tokens) => self.transfer.expected_bytes(tokens.len()),
-            ExchangeRequest::Ranges { page_bytes, .. } => *page_bytes as usize,
+            ExchangeRequest::States(tokens) => {
+                self.transfer.expected_bytes(tokens.len()).max(recent)
+            }
+            ExchangeRequest::Ranges { page_bytes, .. } => recent.max(*page_bytes as usize),
         }
     }
 
@@ -614,11 +616,10 @@ impl StepContext<'_> {
         let at = self.now.instant;
         let bytes = total_bytes(response.states());
         self.budget.pulls.on_arrival(at, bytes, task);
-        let round_trip = self.peers.round_trip(from);
+        let bytes = (bytes > 0).then_some(bytes as usize);
+        let arrival = Arrival { bytes, ..self.peers.arrival(from, at) };
         if let Some(link) = self.peers.distant_links.get_mut(&from) {
-            let bytes = (bytes > 0).then_some(bytes as usize);
-            link.pulls
-                .finish(request, Arrival { at, service_time: Duration::ZERO, bytes, round_trip });
+            link.pulls.finish(request, arrival);
         }
     }
 

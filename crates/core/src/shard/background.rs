@@ -56,7 +56,13 @@ impl Shard {
         }
         let distant_peers: Vec<NodeId> = self.shared.peers.distant_links.keys().copied().collect();
         for peer in distant_peers {
-            self.shared.peers.distant_links.entry(peer).or_default().expire(env.now.instant);
+            let probe_time = self.shared.peers.probes.latest_time(peer, env.now.instant);
+            self.shared
+                .peers
+                .distant_links
+                .entry(peer)
+                .or_default()
+                .expire(env.now.instant, probe_time);
             self.advance_copies(peer, env);
         }
         let cx = &mut self.shared.context(env);
@@ -115,10 +121,9 @@ impl Shard {
         service_time: Duration,
         env: &mut Env<'_>,
     ) {
-        let round_trip = self.shared.peers.round_trip(from);
+        let arrival = Arrival { service_time, ..self.shared.peers.arrival(from, env.now.instant) };
         if let Some(link) = self.shared.peers.distant_links.get_mut(&from) {
-            link.sends
-                .finish(id, Arrival { at: env.now.instant, service_time, bytes: None, round_trip });
+            link.sends.finish(id, arrival);
             self.advance_copies(from, env);
         }
     }

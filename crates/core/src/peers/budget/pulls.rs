@@ -61,6 +61,10 @@ impl Pulls {
         self.response_bytes = bytes.max(self.response_bytes - self.response_bytes / 4);
     }
 
+    pub const fn response_bytes(&self) -> u64 {
+        self.response_bytes
+    }
+
     pub const fn step_timeout(&self) -> Duration {
         self.step_timeout
     }

@@ -1,6 +1,12 @@
+use std::collections::VecDeque;
+
 use super::*;
 
 const ROUND_TRIP: Duration = Duration::from_millis(70);
+
+fn arrival(at: Instant, round_trip: Duration) -> Arrival {
+    Arrival { at, service_time: Duration::ZERO, bytes: None, round_trip, probe_time: round_trip }
+}
 
 /// A sender that always has 10 kB to send, on a link with one queue.
 struct Flow {
@@ -29,7 +35,7 @@ impl Flow {
         for _ in 0..seconds * 1000 {
             self.now = self.now.after(Duration::from_millis(1));
             while let Some((id, at)) = self.arrivals.pop_front_if(|(_, at)| *at <= self.now) {
-                let arrival = Arrival { at, service_time: Duration::ZERO, bytes: None, round_trip };
+                let arrival = arrival(at, round_trip);
                 self.window.finish(id, arrival);
             }
             while self.window.room(self.now).is_some() {
@@ -49,7 +55,10 @@ impl Flow {
 #[test]
 fn window_fills_any_link_and_keeps_its_queue_short() {
     for bytes_per_second in [250_000, 625_000, 12_500_000, 50_000_000] {
-        let (percent, queue) = Flow::new().run(20, bytes_per_second, ROUND_TRIP);
+        let mut flow = Flow::new();
+        let (_, overshoot) = flow.run(3, bytes_per_second, ROUND_TRIP);
+        assert!(overshoot <= 5 * TARGET_DELAY, "{overshoot:?} at {bytes_per_second}");
+        let (percent, queue) = flow.run(20, bytes_per_second, ROUND_TRIP);
         assert!(percent >= 90, "{percent} % of {bytes_per_second}");
         assert!(queue <= 3 * TARGET_DELAY, "{queue:?} at {bytes_per_second}");
     }
@@ -69,8 +78,21 @@ fn window_recovers_on_a_longer_route() {
     let mut flow = Flow::new();
     let detour = Duration::from_millis(400);
     flow.run(10, 625_000, ROUND_TRIP);
-    flow.run(ROUTE_TIME.as_secs() + 60, 625_000, detour);
+    flow.run(2 * ROUTE_TIME.as_secs(), 625_000, detour);
     assert!(flow.run(20, 625_000, detour).0 >= 80);
+}
+
+#[test]
+fn wrong_estimate_of_the_round_trip_is_ignored() {
+    let mut window = Window::default();
+    let mut now = Instant::default();
+    for number in 1..20 {
+        let id = RequestId::new(0, number);
+        window.start(id, 10_000, now, now.after(Duration::from_secs(5)));
+        now = now.after(Duration::from_millis(150));
+        window.finish(id, arrival(now, Duration::from_millis(1)));
+        assert_eq!(window.room(now), Some(INITIAL_BYTES));
+    }
 }
 
 #[test]
@@ -82,19 +104,31 @@ fn slow_start_of_tcp_is_no_queue() {
         let now = Instant::default().after(Duration::from_secs(second));
         window.start(id, 100_000, now, now.after(Duration::from_secs(5)));
         let at = now.after(4 * round_trip);
-        window.finish(id, Arrival { at, service_time: Duration::ZERO, bytes: None, round_trip });
+        window.finish(id, arrival(at, round_trip));
         assert!(window.room(at).is_some());
     }
 }
 
 #[test]
-fn lost_transfer_frees_its_window_and_one_push_passes_a_full_one() {
+fn large_value_causes_a_pause_only_if_it_delays_probes() {
     let at = |seconds| Instant::default().after(Duration::from_secs(seconds));
-    let mut link = DistantLink::default();
-    link.sends.start(RequestId::new(0, 1), 1 << 20, at(0), at(5));
-    assert!(link.sends.room(at(1)).is_none() && link.is_push_due(at(1)));
-    link.start_push(RequestId::new(0, 2), 100, at(1), at(6));
-    assert!(!link.is_push_due(at(1)));
-    link.expire(at(6));
-    assert!(link.sends.room(at(6)).is_some() && link.is_push_due(at(6)));
+    for (probe_time, resumes_at) in [(ROUND_TRIP, 4), (Duration::from_secs(3), 32)] {
+        let mut window = Window::default();
+        let id = RequestId::new(0, 1);
+        window.start(id, 1 << 20, at(0), at(13));
+        window.finish(id, Arrival { probe_time, ..arrival(at(4), ROUND_TRIP) });
+        assert_eq!((4..).find(|&second| window.room(at(second)).is_some()), Some(resumes_at));
+    }
+}
+
+#[test]
+fn transfer_on_a_crowded_link_outlasts_its_deadline() {
+    let at = |seconds| Instant::default().after(Duration::from_secs(seconds));
+    let mut window = Window::default();
+    let id = RequestId::new(0, 1);
+    window.start(id, 1 << 20, at(0), at(13));
+    window.expire(at(20), Duration::from_secs(3));
+    assert!(window.contains(id));
+    window.expire(at(20), Duration::ZERO);
+    assert!(!window.contains(id));
 }
