@@ -2,7 +2,7 @@
 # will soon if nobody acts; `severity: ticket` for what the cluster lives with for a while.
 #
 # Each alert says in `reason` what it means and in `action` what to do; docs/troubleshooting.md says more.
-# `last_over_time` keeps a page firing for an hour if its node falls silent.
+# A page about one node keeps firing if that node falls silent.
 # The metrics are those of docs/reference/metrics.md; a test holds this file to it.
 
 groups:
@@ -23,14 +23,12 @@ groups:
           action: "Start the nodes on their data directories, in any order. `GET /readyz` says what a running one lacks."
 
       - alert: StatorRegionDown
-        expr: >-
-          max by (job, region) (stator_region_members_up)
-          <= clamp_max(min by (job, region) (stator_region_members_down), 1)
+        expr: max by (job, region) (stator_region_members_up) <= min by (job, region) (stator_region_members_down)
         for: 2m
         labels: { severity: page }
         annotations:
           summary: "region {{ $labels.region }} is down or cut off"
-          reason: "The other regions reach too few of its nodes for a quorum. Its latest writes may exist only there."
+          reason: "The other regions reach at most half of its nodes. Its latest writes may exist only there."
           action: "Start its nodes, or repair the network. If it won't return soon, send its clients to another region."
 
       - alert: StatorNodeUnreachable
@@ -319,7 +317,10 @@ groups:
           action: "Find the writer with `stator_bucket_requests_total` or `stator du`, and limit it or add disk space."
 
       - alert: StatorDiskNearlyFull
-        expr: last_over_time(stator_disk_reserve_reached[1h]) == 1
+        expr: >-
+          stator_disk_reserve_reached == 1
+          or max without (alertname, alertstate, severity) (ALERTS{alertname="StatorDiskNearlyFull", alertstate="firing"})
+          and on (job, instance) up == 0
         for: 1m
         labels: { severity: page }
         annotations:
@@ -328,7 +329,10 @@ groups:
           action: "Free some space, or give it a larger disk. It then accepts values again automatically."
 
       - alert: StatorDiskStalled
-        expr: last_over_time(stator_disk_stalled[1h]) == 1
+        expr: >-
+          stator_disk_stalled == 1
+          or max without (alertname, alertstate, severity) (ALERTS{alertname="StatorDiskStalled", alertstate="firing"})
+          and on (job, instance) up == 0
         for: 1m
         labels: { severity: page }
         annotations:
@@ -374,16 +378,14 @@ groups:
           reason: "It was not renewed, or the renewed one can't be used, which the node's log then explains."
           action: "Replace the files of `tls_cert` and `tls_key`. The node uses them without a restart."
 
-      # Certificates that live for only a day or two are renewed later than this first limit.
+      # Even a certificate for one day is renewed earlier than this.
       - alert: StatorCertificateNotRenewed
-        expr: >-
-          last_over_time(stator_certificate_expiry_timestamp_seconds[1h]) - time()
-          < 6 * 3600 + 42 * 3600 * (changes(stator_certificate_expiry_timestamp_seconds[2d]) == bool 0)
+        expr: last_over_time(stator_certificate_expiry_timestamp_seconds[1h]) - time() < 6 * 3600
         for: 10m
         labels: { severity: page }
         annotations:
           summary: "The certificate of {{ $labels.instance }} is about to expire"
-          reason: "Less than two days are left. Then clients refuse to connect, and so does Prometheus."
+          reason: "Less than six hours are left. Then clients refuse to connect, and so does Prometheus."
           action: "Replace the files of `tls_cert` and `tls_key`. The node uses them without a restart."
 
       # For a daily backup. The nodes that know of the last one may be silent.

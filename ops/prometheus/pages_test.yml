@@ -107,8 +107,8 @@ tests:
       - { series: 'stator_ready{job="stator", instance="b"}', values: "1x2400" }
       - { series: 'stator_certificate_expiry_timestamp_seconds{job="stator", instance="a"}', values: "216000x1800 stale" }
     promql_expr_test:
-      - { expr: *pages, eval_time: 11h, exp_samples: [] }
-      - { expr: *pages, eval_time: 13h, exp_samples: [{ labels: '{alertname="StatorCertificateNotRenewed"}', value: 1 }] }
+      - { expr: *pages, eval_time: 53h, exp_samples: [] }
+      - { expr: *pages, eval_time: 55h, exp_samples: [{ labels: '{alertname="StatorCertificateNotRenewed"}', value: 1 }] }
       - { expr: *pages, eval_time: 60h30m, exp_samples: [{ labels: '{alertname="StatorCertificateNotRenewed"}', value: 1 }] }
 
   - name: routine, with a certificate for one day and no backups
@@ -116,7 +116,7 @@ tests:
     input_series:
       - { series: 'up{job="stator", instance="a"}', values: "1x1600" }
       - { series: 'stator_ready{job="stator", instance="a"}', values: "1x1600" }
-      - { series: 'stator_certificate_expiry_timestamp_seconds{job="stator", instance="a"}', values: "28800x9 87600x479 145200x479 202800x479 260400x479" }
+      - { series: 'stator_certificate_expiry_timestamp_seconds{job="stator", instance="a"}', values: "86400x479 144000x479 201600x479 259200x479" }
       - { series: 'stator_backup_completed_timestamp_seconds{job="stator", instance="a"}', values: "0x1600" }
     promql_expr_test:
       - { expr: *pages, eval_time: 16h, exp_samples: [] }
@@ -147,3 +147,12 @@ tests:
     promql_expr_test:
       - { expr: *pages, eval_time: 5m, exp_samples: [] }
       - { expr: *pages, eval_time: 8m, exp_samples: [] }
+
+  - name: routine, with a disk that stalls for a moment while its node stops
+    interval: 1m
+    input_series:
+      - { series: 'up{job="stator", instance="a"}', values: "1x5 0x20" }
+      - { series: 'stator_disk_stalled{job="stator", instance="a"}', values: "0x4 1 stale" }
+      - { series: 'stator_ready{job="stator", instance="b"}', values: "1x25" }
+    promql_expr_test:
+      - { expr: *pages, eval_time: 10m, exp_samples: [] }
