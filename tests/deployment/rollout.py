@@ -132,7 +132,9 @@ class Kubelets:
             down -= is_ready
             should_be_ready = name not in self.broken and time.monotonic() > self.first_seen[uid] + START_SECONDS
             if is_ready != should_be_ready:
-                status = {"phase": "Running", "conditions": [{"type": "Ready", "status": str(should_be_ready)}]}
+                container = {"name": "stator", "state": {"running": {"startedAt": "2030-01-01T00:00:00Z"}}}
+                ready = {"type": "Ready", "status": str(should_be_ready)}
+                status = {"phase": "Running", "conditions": [ready], "containerStatuses": [container]}
                 patch = json.dumps({"metadata": {"uid": uid}, "status": status})
                 self.plane.succeeds("patch", "pod", name, "--subresource=status", f"--patch={patch}")
         self.most_down = max(self.most_down, down)
@@ -179,6 +181,17 @@ def main(plane: ControlPlane) -> None:
     kubelets.step()
     check(roll.returncode == 0 and sorted(kubelets.replaced) == PODS, "then every pod is replaced once")
     check(kubelets.most_down == 1, "two pods were never down at once")
+
+    # As with a wrong image: no container starts.
+    kubelets.broken.update(PODS)
+    plane.kubectl("delete", "pods", "--all")
+    kubelets.reset()
+    kubelets.run_until(lambda _: len(kubelets.replaced) == len(PODS))
+    kubelets.reset()
+    plane.kubectl("rollout", "restart", "statefulset", "stator")
+    plane.spawn(str(MANIFESTS / "roll"))
+    kubelets.run_until(lambda _: len(kubelets.replaced) >= len(PODS))
+    check(sorted(kubelets.replaced) == PODS, "pods that have never started are all replaced")
 
 
 if __name__ == "__main__":
