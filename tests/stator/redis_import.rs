@@ -92,7 +92,7 @@ fn serve(stream: TcpStream, strings: &BTreeMap<String, String>, max_commands: us
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
         let reply = match args[..] {
             ["AUTH", "mia", "secret"] | ["SELECT", "2"] => "+OK\r\n".to_owned(),
-            ["HELLO" | "CLUSTER" | "INFO", _] => "-ERR unknown command\r\n".to_owned(),
+            ["HELLO" | "CLUSTER", _] | ["INFO"] => "-ERR unknown command\r\n".to_owned(),
             // Two overlapping pages, since a real `SCAN` may return duplicates.
             ["SCAN", cursor, "COUNT", _] => {
                 let (next, offset) =

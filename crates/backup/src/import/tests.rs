@@ -281,7 +281,7 @@ fn key_field_may_be_a_path() {
     assert_outcome(&by("Item.id.S", dynamo), true, &["7"], "");
     assert_eq!(by("Item.id.S", dynamo).objects["7"], dynamo);
     assert_outcome(&by("id", dynamo), false, &[], "write its path");
-    let mongo = r#"{"_id":{"$oid":"65a1"}} {"_id":12}"#;
+    let mongo = concat!(r#"{"_id":{"$oid":"65a1"}}"#, "\n", r#"{"_id":12}"#);
     assert_outcome(&by("_id.$oid", mongo), false, &["65a1"], "it has no field");
     assert_outcome(&by("_id", mongo), false, &["12"], "write --key-field '_id.$oid'");
     assert_outcome(&by("a.b", r#"{"a":{"b":1},"a.b":2}"#), true, &["2"], "");
