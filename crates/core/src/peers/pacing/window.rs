@@ -45,6 +45,8 @@ const TCP_IDLE_TIME: Duration = Duration::from_millis(200);
 const IDLE_TIME: Duration = Duration::from_secs(30);
 /// A delay that the smallest window meets throughout this time is taken for a longer route.
 const ROUTE_TIME: Duration = Duration::from_secs(10);
+/// No route is longer, even by satellite.
+const MAX_BASE: Duration = Duration::from_millis(800);
 
 /// Limits the bytes in flight in one direction. It admits a transfer of any size while it isn't full.
 #[derive(Clone, Debug)]
@@ -155,7 +157,7 @@ impl Window {
         let base = if bytes <= LARGE_BYTES {
             self.update_base(latency, now)
         } else {
-            self.base.unwrap_or(arrival.round_trip)
+            self.base.unwrap_or(arrival.round_trip.min(MAX_BASE))
         };
         let delay = latency.saturating_sub(base * transfer.round_trips);
         let probe_delay = arrival.probe_time.saturating_sub(base);
@@ -187,19 +189,22 @@ impl Window {
     /// Learns from a small transfer.
     fn update_base(&mut self, latency: Duration, now: Instant) -> Duration {
         let is_late = self.base.is_some_and(|base| latency > base + TARGET_DELAY);
-        if is_late && self.limit == MIN_BYTES {
+        if is_late
+            && self.limit == MIN_BYTES
+            && latency <= MAX_BASE
+            && self.paused_until.since(now) < ROUTE_TIME
+        {
             if now.since(*self.late_since.get_or_insert(now)) >= ROUTE_TIME {
+                self.base = None;
                 self.restart();
             }
         } else {
             self.late_since = None;
         }
-        *self.base.insert(self.base.map_or(latency, |base| base.min(latency)))
+        *self.base.insert(self.base.unwrap_or(MAX_BASE).min(latency))
     }
 
     const fn restart(&mut self) {
-        self.base = None;
-        self.late_since = None;
         self.limit = INITIAL_BYTES;
         self.duty = FULL_DUTY;
         self.is_starting = true;

@@ -132,3 +132,17 @@ fn transfer_on_a_crowded_link_outlasts_its_deadline() {
     window.expire(at(20), Duration::ZERO);
     assert!(!window.contains(id));
 }
+
+#[test]
+fn crowded_link_is_no_longer_route() {
+    let at = |seconds| Instant::default().after(Duration::from_secs(seconds));
+    let mut window = Window::default();
+    window.start(RequestId::new(0, 0), 0, at(0), at(5));
+    window.finish(RequestId::new(0, 0), arrival(at(0).after(ROUND_TRIP), ROUND_TRIP));
+    for second in (1..40).step_by(2) {
+        let id = RequestId::new(0, second);
+        window.start(id, 10_000, at(second), at(second + 5));
+        window.finish(id, arrival(at(second + 2), Duration::from_secs(2)));
+    }
+    assert_eq!((window.base, window.duty), (Some(ROUND_TRIP), MIN_DUTY));
+}
