@@ -104,7 +104,7 @@ impl Source {
         }
         let is_known = syntax(args, path).is_some()
             || args.key_field.is_some()
-            || path.extension() == Some(OsStr::new("rdb"));
+            || ["rdb", "gz"].iter().any(|known| path.extension() == Some(OsStr::new(known)));
         let is_stdin = path == Path::new("-") && args.format != Some(Format::Files);
         if args.format == Some(Format::Files)
             || !is_stdin && (path.is_dir() || !(path.exists() || is_known))
