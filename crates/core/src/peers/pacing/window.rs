@@ -64,8 +64,8 @@ pub struct Window {
     base: Option<Duration>,
     /// When a transfer last began or ended.
     active_at: Instant,
-    /// Since when all transfers of the smallest window have been late.
-    late_since: Option<Instant>,
+    /// Since when all transfers of the smallest window have been late, and their shortest round trip.
+    detour: Option<(Instant, Duration)>,
     cut_at: Instant,
     /// When at least half of the window was last in use.
     needed_at: Instant,
@@ -108,7 +108,7 @@ impl Default for Window {
             tcp_bytes: TCP_INITIAL_BYTES,
             base: None,
             active_at: Instant::default(),
-            late_since: None,
+            detour: None,
             cut_at: Instant::default(),
             needed_at: Instant::default(),
             paused_until: Instant::default(),
@@ -172,7 +172,8 @@ impl Window {
             self.needed_at = now.max(self.paused_until);
         }
         self.active_at = now;
-        self.tcp_bytes = TCP_INITIAL_BYTES.max(2 * transfer.flight);
+        let decayed = self.tcp_bytes - self.tcp_bytes / GROWTH_DIVISOR;
+        self.tcp_bytes = TCP_INITIAL_BYTES.max(decayed).max(2 * transfer.flight);
         self.bytes_in_flight -= transfer.bytes;
     }
 
@@ -194,12 +195,15 @@ impl Window {
             && latency <= MAX_BASE
             && self.paused_until.since(now) < ROUTE_TIME
         {
-            if now.since(*self.late_since.get_or_insert(now)) >= ROUTE_TIME {
-                self.base = None;
+            let (since, shortest) = self.detour.get_or_insert((now, latency));
+            *shortest = latency.min(*shortest);
+            if now.since(*since) >= ROUTE_TIME {
+                self.base = Some(*shortest);
+                self.detour = None;
                 self.restart();
             }
         } else {
-            self.late_since = None;
+            self.detour = None;
         }
         *self.base.insert(self.base.unwrap_or(MAX_BASE).min(latency))
     }
