@@ -45,7 +45,9 @@ class ControlPlane:
         self.env = {**os.environ, "KUBECONFIG": str(folder / "config"), "KUBECACHEDIR": str(folder / "cache")}
         self.start_api_server()
         self.wait_until(lambda: self.succeeds("get", "--raw", "/readyz"))
-        self.spawn("kube-controller-manager", f"--kubeconfig={folder}/config", "--leader-elect=false", "--secure-port=0")
+        self.spawn(
+            "kube-controller-manager", f"--kubeconfig={folder}/config", "--leader-elect=false", "--secure-port=0"
+        )
         shim = folder / "kubectl"
         shim.write_text(
             f'#!/bin/sh\ncase " $* " in *" exec "*) ! cat {self.refusal} 2>/dev/null; exit;; esac\n'
