@@ -117,7 +117,7 @@ fn large_value_causes_a_pause_only_if_it_delays_probes() {
         let id = RequestId::new(0, 1);
         window.start(id, 1 << 20, at(0), at(13));
         window.finish(id, Arrival { probe_time, ..arrival(at(4), ROUND_TRIP) });
-        assert_eq!((4..).find(|&second| window.room(at(second)).is_some()), Some(resumes_at));
+        assert_eq!((4..200).find(|&second| window.room(at(second)).is_some()), Some(resumes_at));
     }
 }
 
