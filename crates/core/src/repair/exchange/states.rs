@@ -116,7 +116,7 @@ impl StateTransfer {
         !self.to_pull.is_empty()
     }
 
-    /// The likely size of the states of so many tokens.
+    /// Estimates the size of the response to a request for `tokens` tokens.
     pub(super) fn expected_bytes(&self, tokens: usize) -> usize {
         MAX_STATES_BYTES.max(self.bytes_per_token).min(tokens * self.bytes_per_token)
     }

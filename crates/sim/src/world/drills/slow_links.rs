@@ -57,7 +57,7 @@ fn requests_overtake_a_bulk_load_and_the_regions_converge() {
         assert_eq!(status(drill).0, HealthState::Degraded, "the other region lags");
         while copies_abroad(drill, 0..600) < 3 * 600 {
             assert_requests_pass(drill, rounds.next().expect("it is endless"));
-            assert!(drill.world.now.since(loaded_at) < Duration::from_mins(3));
+            assert!(drill.world.now.since(loaded_at) < Duration::from_secs(90));
         }
     });
 }
