@@ -13,7 +13,7 @@ use stator_client::human::counted;
 use stator_remote::remote;
 use stator_tool::bucket::Bucket;
 use stator_tool::owners::Owners;
-use stator_tool::repairs;
+use stator_tool::repairs::{self, Coverage};
 
 use crate::cli::ExportArgs;
 use crate::commands::bucket::{incomplete_error, note_empty};
@@ -31,7 +31,7 @@ pub(super) async fn run(args: ExportArgs) -> CommandResult {
     note_file_like_target(&args);
     let started = Instant::now();
     let client = args.connection.client().await?;
-    repairs::wait_or_warn(&remote(&client), &Bar::new(None)).await;
+    let coverage = repairs::wait_for_export(&remote(&client), &Bar::new(None)).await;
     let owners = Arc::new(Owners::discover(&remote(&client)).await?);
     let defaults = Bucket::defaults(&remote(&client)).await?;
     let list = if args.all { Some(client.buckets().await?) } else { None };
@@ -69,7 +69,8 @@ pub(super) async fn run(args: ExportArgs) -> CommandResult {
     }
     drop(export.progress);
     export.totals.seconds = started.elapsed().as_secs_f64();
-    if let Some(bucket) = args.bucket.filter(|_| export.totals.is_empty()) {
+    let is_empty = export.totals.is_empty() && coverage == Coverage::Complete;
+    if let Some(bucket) = args.bucket.filter(|_| is_empty) {
         note_empty(&bucket);
     }
     for note in &export.notes {
@@ -79,9 +80,11 @@ pub(super) async fn run(args: ExportArgs) -> CommandResult {
     if !failed_buckets.is_empty() {
         return Err(failed_buckets_error(&failed_buckets));
     }
+    let exit = result?;
+    coverage.check()?;
     match list.filter(|list| !list.complete) {
-        Some(list) if result.is_ok() => Err(incomplete_error(&list.not_asked)),
-        _ => result,
+        Some(list) => Err(incomplete_error(&list.not_asked)),
+        None => Ok(exit),
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use stator_client::human::name_list;
 use stator_client::{ClientError, Detail, MAX_REGION_LAG, MemberDocument, RepairsDocument};
+use stator_status::survey::ClusterReport;
 
 use crate::cluster::Remote;
 use crate::failure::Failure;
@@ -18,8 +19,11 @@ const TIMEOUT: Duration = Duration::from_mins(2);
 /// Long enough to detect that a member which doesn't respond is down.
 const UNKNOWN_TIMEOUT: Duration = Duration::from_secs(30);
 const EXPORT_TIMEOUT: Duration = Duration::from_mins(1);
+/// After a cut has healed, the members of other regions answer within this time.
+const RECONNECT_TIME: Duration = Duration::from_secs(10);
 const DEFAULT_WRITE_QUORUM: usize = 2;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const EXPORT_ADVICE: &str = "once `stator verify` succeeds, run it again";
 const SKIP_ADVICE: &str = "once `stator verify` succeeds, run the copy again with --skip-repairs";
 
 /// Returns once a read quorum finds every earlier write that a running member has. The output names the other members.
@@ -97,27 +101,76 @@ async fn wait_for_members(client: &Remote, progress: &impl Progress) -> Result<(
     }
 }
 
-/// Waits before an export. That is of use even without some writes, so this only warns.
-pub async fn wait_or_warn(client: &Remote, progress: &impl Progress) {
+/// Whether an export that begins now finds all earlier writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub enum Coverage {
+    Complete,
+    /// The members that could tell don't answer. The user was warned.
+    Unknown,
+    /// Other regions still hold earlier writes for this one.
+    Behind,
+}
+
+impl Coverage {
+    /// The verdict after an export, which is of use even without some writes.
+    pub fn check(self) -> Result<(), Failure> {
+        if self != Self::Behind {
+            return Ok(());
+        }
+        Err(Failure::new("the export is not complete, since this region lags behind the others")
+            .with_advice(EXPORT_ADVICE))
+    }
+}
+
+pub async fn wait_for_export(client: &Remote, progress: &impl Progress) -> Coverage {
+    let regions = wait_until_caught_up(client, progress).await;
     let gap = match client.timeout(EXPORT_TIMEOUT, wait(client, progress)).await {
+        _ if regions == Coverage::Behind => return regions,
         None | Some(Err(_)) => "writes that still lie in hints".to_owned(),
         Some(Ok(down)) if down.len() >= DEFAULT_WRITE_QUORUM => {
             format!("writes that only {} have", name_list(down))
         }
-        Some(Ok(_)) if lags_behind(client).await => "recent writes of other regions".to_owned(),
-        Some(Ok(_)) => return,
+        Some(Ok(_)) if regions == Coverage::Unknown => "recent writes of other regions".to_owned(),
+        Some(Ok(_)) => return Coverage::Complete,
     };
-    progress
-        .warn(&format!("the export may lack {gap}: once `stator verify` succeeds, run it again"));
+    progress.warn(&format!("the export may lack {gap}: {EXPORT_ADVICE}"));
+    Coverage::Unknown
 }
 
-/// Whether this region may lack writes that others took some seconds ago. A user who may not see that isn't warned.
-async fn lags_behind(client: &Remote) -> bool {
-    let Ok(report) = query_reports_through(client).await else { return false };
+/// Waits until this region's lag is shorter than the wait. A user who may not see the lag exports the region as it is.
+async fn wait_until_caught_up(client: &Remote, progress: &impl Progress) -> Coverage {
+    let started = client.instant();
+    let mut is_behind = false;
+    loop {
+        let waited = client.elapsed(started);
+        let lag = match query_reports_through(client).await {
+            Ok(report) => local_lag(&report),
+            Err(error) if is_denied(&error) => return Coverage::Complete,
+            Err(_) => None,
+        };
+        match lag {
+            Some(lag) if lag <= waited => return Coverage::Complete,
+            Some(lag) if lag > MAX_REGION_LAG && !is_behind => {
+                progress.note("waiting for the writes of other regions");
+                is_behind = true;
+            }
+            Some(_) if waited >= TIMEOUT => return Coverage::Behind,
+            None if waited >= RECONNECT_TIME => return Coverage::Unknown,
+            _ => {}
+        }
+        client.sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns `None` if a member of another region doesn't report it, or if it may be only that of a member that is down.
+fn local_lag(report: &ClusterReport) -> Option<Duration> {
     let in_service = || report.regions.iter().filter(|region| region.in_service);
-    let mut local = in_service().filter(|region| region.is_local);
-    in_service().count() > 1
-        && local.any(|region| report.lag_of(region).is_none_or(|lag| lag > MAX_REGION_LAG))
+    let local = in_service().find(|region| region.is_local).filter(|_| in_service().count() > 1);
+    let Some(local) = local else { return Some(Duration::ZERO) };
+    let mut members = report.cluster.members.iter().filter(|member| local.contains(member));
+    let is_whole = !members.any(MemberDocument::is_down);
+    report.lag_of(local).filter(|lag| is_whole || *lag <= MAX_REGION_LAG)
 }
 
 /// Waits until this region has the earlier writes of all others, since the feed covers only one region.

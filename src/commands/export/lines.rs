@@ -10,7 +10,7 @@ use stator_client::human::counted;
 use stator_core::quote::shell_word;
 use stator_remote::remote;
 use stator_tool::bucket::Bucket;
-use stator_tool::repairs;
+use stator_tool::repairs::{self, Coverage};
 
 use crate::cli::{ExportArgs, Format};
 use crate::commands::bucket::{incomplete_error, note_empty};
@@ -34,7 +34,7 @@ pub(super) fn is_selected(args: &ExportArgs) -> bool {
 pub(super) async fn run(args: ExportArgs) -> CommandResult {
     let started = Instant::now();
     let client = args.connection.client().await?;
-    repairs::wait_or_warn(&remote(&client), &Bar::new(None)).await;
+    let coverage = repairs::wait_for_export(&remote(&client), &Bar::new(None)).await;
     let defaults = Bucket::defaults(&remote(&client)).await?;
     let list = if args.all { Some(client.buckets().await?) } else { None };
     let mut buckets = Vec::new();
@@ -62,6 +62,8 @@ pub(super) async fn run(args: ExportArgs) -> CommandResult {
     drop(progress);
     if let Some(bucket) = args.bucket.filter(|_| totals.objects + totals.gone + totals.failed == 0)
     {
+        // An earlier export is better than an empty file.
+        coverage.check()?;
         let is_unknown = buckets.iter().all(|(_, properties)| !properties.exists());
         let has_lines = args.target.metadata().is_ok_and(|file| file.is_file() && file.len() > 0);
         if is_unknown && has_lines && !is_stdout {
@@ -71,7 +73,9 @@ pub(super) async fn run(args: ExportArgs) -> CommandResult {
             ))
             .with_advice("`stator bucket list` shows all buckets"));
         }
-        note_empty(&bucket);
+        if coverage == Coverage::Complete {
+            note_empty(&bucket);
+        }
     }
     target.close(&args.target)?;
     totals.seconds = started.elapsed().as_secs_f64();
@@ -79,6 +83,7 @@ pub(super) async fn run(args: ExportArgs) -> CommandResult {
         note_properties(bucket, properties, &defaults);
     }
     report(&totals, is_stdout, args.connection.json)?;
+    coverage.check()?;
     match list.filter(|list| !list.complete) {
         Some(list) => Err(incomplete_error(&list.not_asked)),
         None => Ok(Exit::Success),

@@ -13,14 +13,14 @@ use stator_db::Expiry;
 use stator_tool::backup::format::Backup;
 use stator_tool::backup::{Archive, BackupJob, save};
 use stator_tool::progress::Progress;
+use stator_tool::repairs::{self, Coverage};
 use stator_tool::survey::query_reports;
-use stator_tool::{failure::Failure, repairs, rescue};
+use stator_tool::{failure::Failure, rescue};
 
 use super::regions::{run_regions, two_regions};
 use super::rescue::{with_one_replica, write_alone};
 use super::{Drill, key, run_drill};
 use crate::inspect::durable_object;
-use crate::world::tools::desk::Silent;
 
 pub(super) type Running<T> = Rc<RefCell<Option<T>>>;
 
@@ -67,11 +67,7 @@ fn export_waits_for_a_write_whose_second_hint_is_on_a_dead_node() {
         drill.wait_until(|world| {
             nodes[..3].iter().any(|&node| durable_object(&world.nodes[node].disk, &cart).is_some())
         });
-        let cluster = drill.world.remote(nodes[0]);
-        let command = drill
-            .world
-            .start_command(async move { repairs::wait_or_warn(&cluster, &Silent).await });
-        finish(drill, &command);
+        assert_eq!(prepare_export(drill, nodes[0]).0, Coverage::Complete);
         assert!(nodes[..3].iter().filter(|&&node| drill.stores(node, &cart)).count() >= 2);
     });
 }
@@ -88,13 +84,17 @@ impl Progress for Warnings {
     }
 }
 
-fn export_warnings(drill: &mut Drill) -> String {
-    let cluster = drill.world.remote(0);
+/// Returns the export's warnings too.
+fn prepare_export(drill: &mut Drill, node: usize) -> (Coverage, String) {
+    let cluster = drill.world.remote(node);
     let command = drill.world.start_command(async move {
         let warnings = Warnings::default();
-        repairs::wait_or_warn(&cluster, &warnings).await;
-        warnings.0.lock().concat()
+        let coverage = repairs::wait_for_export(&cluster, &warnings).await;
+        (coverage, warnings.0.lock().concat())
     });
+    while command.borrow().is_none() {
+        drill.advance(Duration::from_millis(100));
+    }
     finish(drill, &command)
 }
 
@@ -102,17 +102,41 @@ fn export_warnings(drill: &mut Drill) -> String {
 fn export_warns_of_writes_beyond_a_split() {
     run_regions(&[5, 3], |drill| {
         drill.wait(30);
-        assert_eq!(export_warnings(drill), "");
-        drill.split(&[3, 4], 40);
+        assert_eq!(prepare_export(drill, 0), (Coverage::Complete, String::new()));
+        drill.split(&[3, 4], 60);
         drill.wait(30);
-        let warnings = export_warnings(drill);
+        let (_, warnings) = prepare_export(drill, 0);
         assert!(warnings.contains("writes that only n4, n5 have"), "{warnings}");
         drill.wait(90);
-        drill.split(&[5, 6, 7], 40);
-        drill.set(5, &key("default", "cart"), "milk", Expiry::Never);
-        drill.wait(10);
-        let warnings = export_warnings(drill);
+        drill.kill(&[5, 6, 7]);
+        let (coverage, warnings) = prepare_export(drill, 0);
+        assert_eq!(coverage, Coverage::Unknown);
         assert!(warnings.contains("recent writes of other regions"), "{warnings}");
+    });
+}
+
+#[test]
+fn export_waits_for_the_other_regions_writes_or_fails() {
+    run_regions(&[3, 3], |drill| {
+        let cart = key("default", "cart");
+        drill.wait(30);
+        drill.split(&[3, 4, 5], 160);
+        drill.set(3, &cart, "milk", Expiry::Never);
+        drill.wait(10);
+        assert!(prepare_export(drill, 0).0.check().is_err());
+        assert!(!drill.stores(0, &cart));
+        assert_eq!(prepare_export(drill, 0), (Coverage::Complete, String::new()));
+        assert!(drill.stores(0, &cart));
+    });
+}
+
+#[test]
+fn export_does_not_fail_for_the_lag_of_a_dead_member() {
+    run_regions(&[3, 3], |drill| {
+        drill.kill(&[2]);
+        drill.set(3, &key("default", "cart"), "milk", Expiry::Never);
+        drill.wait(30);
+        assert_eq!(prepare_export(drill, 0).0, Coverage::Unknown);
     });
 }
 
