@@ -84,7 +84,11 @@ pub(super) fn of_value<'a>(
         let last = last_write_without_expiry(state, row);
         settings.extend(last.filter(|write| earliest <= write.stamp.wall()));
     }
-    settings.sort_unstable_by_key(|setting| (setting.stamp, setting.entry.map(|entry| entry.dot)));
+    // A restore comes before the updates that it has missed, but can't date a counter back to them.
+    settings.sort_unstable_by_key(|setting| {
+        let is_restored = setting.entry.is_some_and(marks::is_restored);
+        (!is_restored, setting.stamp, setting.entry.map(|entry| entry.dot))
+    });
     of_base.into_iter().chain(settings).reduce(Setting::followed_by)
 }
 

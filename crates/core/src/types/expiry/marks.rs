@@ -14,6 +14,8 @@ use crate::version::Dot;
 const INITIAL: u32 = 1;
 /// The mark of an expiry that belongs to a fallback's new value, and says nothing about its [predecessor](super::predecessor).
 const OF_SUCCESSOR: u32 = 2;
+/// The mark of a restored counter's expiry. It is initial, and counts as older than its stamp.
+const RESTORED: u32 = 3;
 /// The mark of a counter that expires with its base. It is even, so it names no entry.
 const EXPIRES_WITH_BASE: u32 = 2;
 
@@ -72,10 +74,12 @@ impl ExpiryMarks {
             record_creation(row, first_dot, time, minter.next_dot, stamp);
         }
         let is_successor = minter.is_fallback && predecessor::is_only_successor(row);
+        let is_count = |edit: &Edit| matches!(edit, Edit::Write(None, Cell::Count(_)));
+        let restores_counter = self.is_restore && change.edits.iter().any(is_count);
         let mut known = self.known;
         for expiry in row.fresh_entries(first_dot).filter(|entry| is_expiry(entry)) {
             if is_creation && !is_replacement && expiry.stamp == stamp {
-                expiry.tie = INITIAL;
+                expiry.tie = if restores_counter { RESTORED } else { INITIAL };
             } else if is_successor {
                 expiry.tie = OF_SUCCESSOR;
             }
@@ -113,7 +117,11 @@ fn mark_for(row: &ObjectState, known: Option<Dot>) -> Option<u32> {
 
 /// Whether an expiry entry came with an update that found no value.
 pub(in crate::types) const fn is_initial(expiry: &Entry) -> bool {
-    expiry.tie == INITIAL
+    matches!(expiry.tie, INITIAL | RESTORED)
+}
+
+pub(super) const fn is_restored(expiry: &Entry) -> bool {
+    expiry.tie == RESTORED
 }
 
 pub(super) const fn is_present(value: &Entry) -> bool {

@@ -260,6 +260,8 @@ fn restore_in_a_cut(delay: u64) {
         drill.set(0, &key(SOURCE, "untouched"), "old", Expiry::Never);
         let soon = Expiry::At(drill.in_seconds(100));
         drill.update(0, &key(SOURCE, "counter"), add(40), soon);
+        let in_an_hour = drill.in_seconds(3_600);
+        drill.update(0, &key(SOURCE, "quota"), add(40), Expiry::At(in_an_hour));
         let saved = back_up(drill);
         create_last_write_wins(drill, "target");
         drill.split(&[3, 4, 5], 60);
@@ -267,6 +269,7 @@ fn restore_in_a_cut(delay: u64) {
         drill.update(3, &key("target", "map"), set_field("new"), Expiry::Never);
         let later = Expiry::At(drill.in_seconds(5_000));
         drill.update(3, &key("target", "counter"), add(1), later);
+        drill.update(3, &key("target", "quota"), add(1), Expiry::Never);
         drill.wait(delay);
         // Otherwise they would report their backlog.
         (3..6).for_each(|node| drill.world.pause_for(node, Duration::from_secs(10)));
@@ -276,6 +279,8 @@ fn restore_in_a_cut(delay: u64) {
         assert_eq!(drill.get(2, &key("target", "plain")).as_deref(), Ok("new"));
         assert_eq!(read(drill, &key("target", "map"), Kind::Map), Some(map_of("new")));
         assert_eq!(drill.get(2, &key("target", "counter")).as_deref(), Ok("41"));
+        assert_eq!(drill.get(2, &key("target", "quota")).as_deref(), Ok("41"));
+        assert_eq!(expiry_of(drill, &key("target", "quota")), Some(in_an_hour));
         assert_eq!(drill.get(3, &key("target", "untouched")).as_deref(), Ok("old"));
     });
 }
