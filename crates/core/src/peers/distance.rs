@@ -16,9 +16,12 @@ pub(super) const NEAR_ROUND_TRIP: Duration = Duration::from_millis(2);
 /// The maximum factor by which in-flight limits grow.
 pub const MAX_SCALE: usize = 32;
 
+/// A request, and the number of a message within it.
+pub(super) type TimingId = (RequestId, u64);
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct RoundTrip {
-    timed_request: Option<(RequestId, Instant)>,
+    timed_request: Option<(TimingId, Instant)>,
     /// Recent round-trip times in microseconds, newest first.
     samples: Option<[u32; SAMPLES]>,
     min_micros: u32,
@@ -26,7 +29,7 @@ pub(super) struct RoundTrip {
 
 impl RoundTrip {
     /// Records a request that the peer serves without contacting other nodes.
-    pub(super) fn on_request(&mut self, now: Instant, request: RequestId) {
+    pub(super) fn on_request(&mut self, now: Instant, request: TimingId) {
         if self.timed_request.is_none_or(|(_, at)| now >= at.after(TIMEOUT)) {
             self.timed_request = Some((request, now));
         }
@@ -37,7 +40,7 @@ impl RoundTrip {
     pub(super) fn on_response(
         &mut self,
         now: Instant,
-        request: RequestId,
+        request: TimingId,
         service_time: Duration,
     ) -> Option<Duration> {
         let (_, sent_at) = self.timed_request.take_if(|(id, _)| *id == request)?;
@@ -80,7 +83,7 @@ mod tests {
 
     /// Times one request that is sent at `from` and completes at `to`, in milliseconds.
     fn time_request(round_trip: &mut RoundTrip, from: u64, to: u64, service_time: u64) {
-        let request = RequestId::new(0, from);
+        let request = (RequestId::new(0, from), 0);
         round_trip.on_request(at(from), request);
         round_trip.on_response(at(to), request, Duration::from_millis(service_time));
     }
@@ -104,7 +107,7 @@ mod tests {
     #[test]
     fn timing_resumes_after_lost_request() {
         let mut round_trip = RoundTrip::default();
-        round_trip.on_request(at(0), RequestId::new(0, 0));
+        round_trip.on_request(at(0), (RequestId::new(0, 0), 0));
         time_request(&mut round_trip, 100, 105, 0);
         assert_eq!(round_trip.micros(), 0, "one request at a time");
         time_request(&mut round_trip, 2_000, 2_005, 0);

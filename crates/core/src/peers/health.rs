@@ -623,10 +623,11 @@ mod tests {
         let (sent_at, received_at) = (Instant::default(), Instant::from_micros(millis * 1_000));
         peers.link_up(peer);
         peers.probes.on_connected(peer);
-        peers.probes.on_probe_sent(sent_at, peer);
+        let number = peers.probes.on_probe_sent(sent_at, peer);
         peers.probes.on_probe_response(
             received_at,
             peer,
+            number,
             ProcessTime { boot: BootNumber(1), instant: received_at },
         );
     }

@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use super::Changes;
-use super::distance::{NEAR_ROUND_TRIP, RoundTrip, is_distant};
+use super::distance::{NEAR_ROUND_TRIP, RoundTrip, TimingId, is_distant};
 use crate::collections::NodeMap;
 use crate::identity::NodeId;
 use crate::protocol::message::ShardMessage;
@@ -49,6 +49,8 @@ struct ProbeState {
     waiting_since: Option<Instant>,
     last_response_at: Instant,
     in_flight: Option<InFlight>,
+    /// The number of the latest probe. A probe that is sent again, or to several shards, keeps its number.
+    last_number: u64,
     /// How many more probes must succeed in time. The peer is slow until then.
     probation: u8,
     is_silent: bool,
@@ -115,6 +117,16 @@ impl ProbeState {
     }
 }
 
+/// Pairs a request with its response. All messages of a proposer have the same id, so a late promise would otherwise pass for
+/// the very quick response to an accept.
+fn timing_id(message: &ShardMessage) -> TimingId {
+    let number = match message {
+        ShardMessage::Paxos { number, .. } | ShardMessage::PaxosResponse { number, .. } => *number,
+        _ => 0,
+    };
+    (message.request_id(), number)
+}
+
 impl Probes {
     #[inline]
     pub(super) const fn changes(&self) -> Changes {
@@ -132,13 +144,13 @@ impl Probes {
         let Some(state) = self.peers.get_mut(peer) else { return };
         state.waiting_since.get_or_insert(now);
         // Forwarded requests aren't timed because they take extra round trips. Probes are timed separately.
-        if let ShardMessage::Replicate { request, .. }
-        | ShardMessage::Read { request, .. }
-        | ShardMessage::Paxos { request, .. }
-        | ShardMessage::List { request, .. }
-        | ShardMessage::Exchange { request, .. } = request
+        if let ShardMessage::Replicate { .. }
+        | ShardMessage::Read { .. }
+        | ShardMessage::Paxos { .. }
+        | ShardMessage::List { .. }
+        | ShardMessage::Exchange { .. } = request
         {
-            state.round_trip.on_request(now, *request);
+            state.round_trip.on_request(now, timing_id(request));
         }
     }
 
@@ -156,7 +168,7 @@ impl Probes {
             ShardMessage::Replicated { service_time: Some(service_time), .. } => *service_time,
             _ => Duration::ZERO,
         };
-        state.round_trip.on_response(now, response.request_id(), service_time)
+        state.round_trip.on_response(now, timing_id(response), service_time)
     }
 
     /// Whether a peer is slow, and its round trip in microseconds; 0 if that is unknown.
@@ -182,16 +194,25 @@ impl Probes {
             .filter_map(|(peer, state)| Some((peer, state.in_flight.and(state.waiting_since)?)))
     }
 
-    pub fn on_probe_sent(&mut self, now: Instant, peer: NodeId) {
-        if let Some(state) = self.peers.get_mut(peer) {
-            let since = state.in_flight.map_or(now, |probe| probe.since);
-            state.in_flight = Some(InFlight { since, last_sent: now });
-        }
+    /// Returns the probe's number, which its responses must carry.
+    pub fn on_probe_sent(&mut self, now: Instant, peer: NodeId) -> u64 {
+        let Some(state) = self.peers.get_mut(peer) else { return 0 };
+        state.last_number += u64::from(state.in_flight.is_none());
+        let since = state.in_flight.map_or(now, |probe| probe.since);
+        state.in_flight = Some(InFlight { since, last_sent: now });
+        state.last_number
     }
 
-    pub fn on_probe_response(&mut self, now: Instant, peer: NodeId, time: ProcessTime) {
+    pub fn on_probe_response(
+        &mut self,
+        now: Instant,
+        peer: NodeId,
+        number: u64,
+        time: ProcessTime,
+    ) {
         let Some(state) = self.peers.get_mut(peer) else { return };
-        let elapsed = state.in_flight.take().map(|probe| now.since(probe.since));
+        let probe = state.in_flight.take_if(|_| number == state.last_number);
+        let elapsed = probe.map(|probe| now.since(probe.since));
         let is_late = elapsed.is_none_or(|elapsed| elapsed > state.timeout());
         let old_round_trip = state.round_trip_micros();
         if !is_late {

@@ -44,6 +44,10 @@ impl RequestId {
         (self.0 >> Self::SHARD_SHIFT) as u8
     }
 
+    pub const fn number(self) -> u64 {
+        Self::new(0, self.0).0
+    }
+
     /// Creates an id from its wire representation.
     pub const fn from_bits(bits: u64) -> Self {
         Self(bits)

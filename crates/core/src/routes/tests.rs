@@ -78,10 +78,11 @@ fn route_leaves_partner_that_fails_or_slows_down() {
         },
         |peers, peer| {
             let instant = Instant::default().after(millis(70));
-            peers.probes.on_probe_sent(Instant::default(), peer);
+            let number = peers.probes.on_probe_sent(Instant::default(), peer);
             peers.probes.on_probe_response(
                 instant,
                 peer,
+                number,
                 ProcessTime { boot: BootNumber(1), instant },
             );
         },

@@ -63,8 +63,10 @@ impl Shard {
                     &mut self.shared.context(env),
                 );
             }
-            ShardMessage::ProbeResponse { response, .. } => {
-                self.on_probe_response(from, response, env);
+            ShardMessage::ProbeResponse { request, response } => {
+                let probes = &mut self.shared.peers.probes;
+                probes.on_probe_response(env.now.instant, from, request.number(), response.time);
+                self.check_witness_report(from, response, env);
             }
             ShardMessage::Replicate {
                 request,
@@ -275,8 +277,7 @@ impl Shard {
         }
     }
 
-    fn on_probe_response(&mut self, from: NodeId, response: ProbeResponse, env: &mut Env<'_>) {
-        self.shared.peers.probes.on_probe_response(env.now.instant, from, response.time);
+    fn check_witness_report(&mut self, from: NodeId, response: ProbeResponse, env: &mut Env<'_>) {
         match self.witness.check_report(self.config.boot, from, response) {
             ReportCheck::Ignored => {}
             ReportCheck::RolledBack => env.out.push(Effect::RolledBack { witness: from }),

@@ -33,8 +33,9 @@ impl Prober {
     /// Probes each of the peer's shards that hasn't reported its witnessed mark yet. If all have, probes the
     /// shard at the other end of this shard's connection.
     pub(super) fn probe(&mut self, peer: NodeId, witness: &mut Witness, cx: &mut StepContext<'_>) {
-        let (request, mark) =
-            (RequestId::new(cx.slot.index, 0), witness.mark_for(cx.now.instant, peer));
+        let number = cx.peers.probes.on_probe_sent(cx.now.instant, peer);
+        let request = RequestId::new(cx.slot.index, number);
+        let mark = witness.mark_for(cx.now.instant, peer);
         let mut shards = witness.pending_shards(peer);
         if shards.is_empty() {
             shards.push(cx.slot.index);
@@ -43,7 +44,6 @@ impl Prober {
             let message = ShardMessage::Probe { request, shard, mark };
             cx.out.push(Effect::Send { to: peer, message });
         }
-        cx.peers.probes.on_probe_sent(cx.now.instant, peer);
         self.set_timer(cx.now.instant, cx.out);
     }
 

@@ -480,7 +480,7 @@ fn owner_count(view: &View, key: &ObjectKey) -> u8 {
     view.ring.as_ref().map_or(1, |ring| ring.table[partition.index()].len() as u8)
 }
 
-/// The round trip to the most distant owner. Paxos attempts share a request id, so their samples can be too low.
+/// The round trip to the most distant owner.
 fn max_round_trip(owners: &[NodeSet], cx: &StepContext<'_>) -> Duration {
     let round_trip =
         |&owner: &NodeId| cx.peers.round_trip(owner).max(cx.peers.probes.probe_time(owner));
