@@ -129,6 +129,8 @@ pub struct Proposer {
     pub round_trip: Duration,
     /// The [`transfer_time`] of the largest state since the proposer was last idle or successful, which extends them too.
     transfer_time: Duration,
+    /// The latest message whose attempt has timed out, until a response shows that the owners were only slow.
+    timed_out: Option<u64>,
     /// Repairs only delete values that have expired by this time (safety rule 25).
     pub safe_time: WallTime,
     /// See [`Now::undisputed_time`].
@@ -217,6 +219,7 @@ impl Proposer {
             last_rpc_id: 0,
             round_trip: Duration::ZERO,
             transfer_time: Duration::ZERO,
+            timed_out: None,
             safe_time: WallTime::default(),
             dissent: None,
             dropped_at: None,
@@ -253,6 +256,7 @@ impl Proposer {
     pub fn request(&mut self, request: Request, draw: u64, now: Now, step: &mut Step) {
         if self.is_idle() {
             self.transfer_time = Duration::ZERO;
+            self.timed_out = None;
         }
         match &request.work {
             Work::Read => self.queued_reads.push(request),
@@ -290,6 +294,10 @@ impl Proposer {
             PaxosResponse::State { state, .. } => self.expect_bytes(state.bytes()),
             _ => {}
         }
+        if self.timed_out.take_if(|timed_out| rpc_id <= *timed_out).is_some() {
+            // A queue on the link has outgrown the timeout, so every retry would discard its responses too.
+            self.double_timeouts();
+        }
         if self.active_write.as_ref().is_some_and(|attempt| attempt.rpc_id == rpc_id) {
             self.on_write_response(from, response, draw, now, step);
         } else {
@@ -305,17 +313,19 @@ impl Proposer {
             .active_write
             .take_if(|attempt| attempt.retry.due_at(self.transfer_time) <= now.instant)
         {
-            if matches!(
-                (&attempt.phase, attempt.retry),
-                (Phase::Accepting { .. }, Retry::Timeout(_))
-            ) {
-                // The owners' syncs may take longer than the timeout, so double it.
-                self.transfer_time =
-                    MAX_TRANSFER_TIME.min(2 * self.transfer_time + RESPONSE_TIMEOUT);
+            match (&attempt.phase, attempt.retry) {
+                // The owners' syncs may take longer than the timeout.
+                (Phase::Accepting { .. }, Retry::Timeout(_)) => self.double_timeouts(),
+                (_, Retry::Timeout(_)) => self.timed_out = Some(attempt.rpc_id),
+                (_, Retry::At(_)) => {}
             }
             self.prepare(attempt.requests, attempt.retries + 1, draw, now, step);
         }
         self.start_queued(draw, now, step);
+    }
+
+    fn double_timeouts(&mut self) {
+        self.transfer_time = MAX_TRANSFER_TIME.min(2 * self.transfer_time + RESPONSE_TIMEOUT);
     }
 
     /// Updates the key's owners. A change voids the promises of the previous owners.

@@ -147,6 +147,9 @@ impl Proposer {
         let is_due = |attempt: &mut ReadAttempt| attempt.retry.due_at(transfer_time) <= now.instant;
         let due = [self.active_read.take_if(is_due), self.active_repair.take_if(is_due)];
         for attempt in due.into_iter().flatten() {
+            if let Retry::Timeout(_) = attempt.retry {
+                self.timed_out = self.timed_out.max(Some(attempt.rpc_id));
+            }
             self.advance_read(attempt, true, now, step);
         }
     }

@@ -542,6 +542,16 @@ fn large_strong_value_may_take_longer_than_the_usual_timeout() {
     });
 }
 
+/// Each response arrives just after its attempt has timed out, and the estimates of the round trip follow only slowly.
+#[test]
+fn strong_write_outlasts_a_sudden_queue() {
+    run_regions(&[1, 1], |drill| {
+        drill.wait(5);
+        drill.world.network.region_delay = ONE_WAY + Duration::from_millis(140);
+        drill.set(0, &key("strong.locks", "key"), "held", Expiry::Never);
+    });
+}
+
 #[test]
 fn node_that_restarts_in_a_cut_skips_expired_keys() {
     run_regions(&[2, 2], |drill| {
