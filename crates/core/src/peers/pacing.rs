@@ -78,11 +78,14 @@ mod tests {
     fn lost_transfer_frees_its_window_and_one_push_passes_a_full_one() {
         let at = |seconds| Instant::default().after(Duration::from_secs(seconds));
         let mut link = DistantLink::default();
-        link.sends.start(RequestId::new(0, 1), 1 << 20, at(0), at(5));
+        let large = RequestId::new(0, 1);
+        link.sends.start(large, 1 << 20, at(0), at(5));
         assert!(link.sends.room(at(1)).is_none() && link.is_push_due(at(1)));
         link.start_push(RequestId::new(0, 2), 100, at(1), at(6));
         assert!(!link.is_push_due(at(1)));
         link.expire(at(6), Duration::ZERO);
-        assert!(link.sends.room(at(6)).is_some() && link.is_push_due(at(6)));
+        assert!(link.sends.awaits_large(large) && link.is_push_due(at(6)));
+        link.expire(at(125), Duration::ZERO);
+        assert!(link.sends.room(at(125)).is_some());
     }
 }

@@ -564,12 +564,17 @@ impl Exchange {
             cx.set_timer(self.deadline, Timer::Deadline(self.id));
             return Progress::Waiting;
         }
-        if !self.in_flight.is_empty() || self.transfer.is_waiting() || self.transfer.in_flight() > 0
-        {
+        let is_overdue = !self.in_flight.is_empty()
+            || self.transfer.is_waiting()
+            || self.transfer.in_flight() > 0;
+        let awaits_large = cx.distant_link(self.peer).is_some_and(|link| {
+            self.in_flight.iter().any(|(request, _)| link.pulls.awaits_large(*request))
+        });
+        if is_overdue && !awaits_large {
             return Progress::Aborted;
         }
-        // The exchange is not stuck. It is only waiting for budget, or for delivery capacity that other tasks
-        // are using.
+        // The exchange is not stuck. It is only waiting for budget, for a slow link, or for delivery capacity
+        // that other tasks are using.
         let progress = self.on_progress(cx);
         cx.set_timer(self.deadline, Timer::Deadline(self.id));
         progress

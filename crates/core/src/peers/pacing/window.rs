@@ -12,7 +12,7 @@ use crate::protocol::message::RequestId;
 use crate::time::Instant;
 
 const MIN_BYTES: usize = 8 << 10;
-const INITIAL_BYTES: usize = 32 << 10;
+const INITIAL_BYTES: usize = 16 << 10;
 const MAX_BYTES: usize = 16 << 20;
 const LARGE_BYTES: usize = 32 << 10;
 /// The approximate size of a message without its states.
@@ -91,7 +91,7 @@ pub struct Arrival {
     pub service_time: Duration,
     /// The size of a pull's response, which may differ from the expected one.
     pub bytes: Option<usize>,
-    /// The estimate from all requests to the peer. It is sometimes far too low, so it is never remembered.
+    /// The estimate from all requests to the peer. A resent request can make it too low, so it is never remembered.
     pub round_trip: Duration,
     /// The round trip of the latest probe.
     pub probe_time: Duration,
@@ -131,6 +131,11 @@ impl Window {
         self.in_flight.contains_key(&id)
     }
 
+    /// Whether a large transfer may still be on its way.
+    pub fn awaits_large(&self, id: RequestId) -> bool {
+        self.in_flight.get(&id).is_some_and(|transfer| transfer.bytes > LARGE_BYTES)
+    }
+
     pub fn start(&mut self, id: RequestId, bytes: usize, now: Instant, deadline: Instant) {
         if self.in_flight.is_empty() {
             if now.since(self.needed_at) > IDLE_TIME {
@@ -162,7 +167,9 @@ impl Window {
         let delay = latency.saturating_sub(base * transfer.round_trips);
         let probe_delay = arrival.probe_time.saturating_sub(base);
         if delay <= TARGET_DELAY {
-            self.grow(bytes, delay);
+            // Doubling must not rest on the allowance for TCP, which may hide a queue.
+            let is_doubling = self.is_starting && bytes <= LARGE_BYTES;
+            self.grow(bytes, if is_doubling { latency.saturating_sub(base) } else { delay });
         } else if transfer.sent_at >= self.cut_at {
             // An earlier transfer was already on its way at the last cut.
             self.cut(bytes, probe_delay, now);
@@ -177,11 +184,16 @@ impl Window {
         self.bytes_in_flight -= transfer.bytes;
     }
 
-    /// Ends the transfers that are lost. On a crowded link they are only late, and others would queue behind them.
+    /// Ends the transfers that are lost. A large one, or one on a crowded link, is only late, and others would queue behind it.
     pub(super) fn expire(&mut self, now: Instant, probe_time: Duration) {
         let is_crowded = probe_time > self.base.unwrap_or_default() + MAX_PROBE_DELAY;
-        let grace = if is_crowded { MAX_WAIT } else { Duration::ZERO };
-        let is_lost = |_: &_, transfer: &mut Transfer| transfer.deadline.after(grace) <= now;
+        let grace = |bytes| match bytes {
+            _ if is_crowded => MAX_WAIT,
+            0..=LARGE_BYTES => Duration::ZERO,
+            _ => time_at_min_rate(bytes),
+        };
+        let is_lost =
+            |_: &_, transfer: &mut Transfer| transfer.deadline.after(grace(transfer.bytes)) <= now;
         for (_, transfer) in self.in_flight.extract_if(.., is_lost) {
             self.bytes_in_flight -= transfer.bytes;
         }
@@ -250,11 +262,20 @@ impl Window {
     /// Pauses as the duty demands, and on a crowded link until its queue may have drained.
     fn pause(&mut self, bytes: usize, latency: Duration, probe_delay: Duration, now: Instant) {
         let for_duty = latency * (FULL_DUTY - self.duty) as u32 / self.duty as u32;
-        let longest = Duration::from_millis(bytes as u64 * 1000 / MIN_BYTES_PER_SECOND);
+        let longest = time_at_min_rate(bytes);
+        if for_duty > longest {
+            // A lower duty has no effect, but would take a minute to grow back.
+            let share = latency.div_duration_f64(latency + longest);
+            self.duty = self.duty.max((FULL_DUTY as f64 * share) as usize);
+        }
         let for_probes = if probe_delay > MAX_PROBE_DELAY { probe_delay } else { Duration::ZERO };
         let pause = for_duty.min(longest).max(for_probes).min(MAX_WAIT);
         self.paused_until = self.paused_until.max(now.after(pause));
     }
+}
+
+fn time_at_min_rate(bytes: usize) -> Duration {
+    Duration::from_millis(bytes as u64 * 1000 / MIN_BYTES_PER_SECOND).min(MAX_WAIT)
 }
 
 #[cfg(test)]

@@ -57,7 +57,7 @@ fn window_fills_any_link_and_keeps_its_queue_short() {
     for bytes_per_second in [250_000, 625_000, 12_500_000, 50_000_000] {
         let mut flow = Flow::new();
         let (_, overshoot) = flow.run(3, bytes_per_second, ROUND_TRIP);
-        assert!(overshoot <= 5 * TARGET_DELAY, "{overshoot:?} at {bytes_per_second}");
+        assert!(overshoot <= 3 * TARGET_DELAY, "{overshoot:?} at {bytes_per_second}");
         let (percent, queue) = flow.run(20, bytes_per_second, ROUND_TRIP);
         assert!(percent >= 90, "{percent} % of {bytes_per_second}");
         assert!(queue <= 3 * TARGET_DELAY, "{queue:?} at {bytes_per_second}");
@@ -88,7 +88,7 @@ fn wrong_estimate_of_the_round_trip_is_ignored() {
     let mut now = Instant::default();
     for number in 1..20 {
         let id = RequestId::new(0, number);
-        window.start(id, 10_000, now, now.after(Duration::from_secs(5)));
+        window.start(id, INITIAL_BYTES / 3, now, now.after(Duration::from_secs(5)));
         now = now.after(Duration::from_millis(150));
         window.finish(id, arrival(now, Duration::from_millis(1)));
         assert_eq!(window.room(now), Some(INITIAL_BYTES));
@@ -126,7 +126,7 @@ fn transfer_on_a_crowded_link_outlasts_its_deadline() {
     let at = |seconds| Instant::default().after(Duration::from_secs(seconds));
     let mut window = Window::default();
     let id = RequestId::new(0, 1);
-    window.start(id, 1 << 20, at(0), at(13));
+    window.start(id, 10_000, at(0), at(13));
     window.expire(at(20), Duration::from_secs(3));
     assert!(window.contains(id));
     window.expire(at(20), Duration::ZERO);
@@ -144,5 +144,7 @@ fn crowded_link_is_no_longer_route() {
         window.start(id, 10_000, at(second), at(second + 5));
         window.finish(id, arrival(at(second + 2), Duration::from_secs(2)));
     }
-    assert_eq!((window.base, window.duty), (Some(ROUND_TRIP), MIN_DUTY));
+    assert_eq!((window.base, window.limit), (Some(ROUND_TRIP), MIN_BYTES));
+    // After 2 s for 10 kB, the minimum rate allows a pause of 1.2 s.
+    assert_eq!(100 * window.duty / FULL_DUTY, 61);
 }
