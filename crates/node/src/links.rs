@@ -10,6 +10,7 @@
 
 mod backoff;
 mod dialer;
+mod distant;
 mod handshake;
 mod incoming;
 mod outbound;
@@ -31,6 +32,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 pub(crate) use dialer::{LinkEvent, OnEvent, is_expulsion};
+pub(crate) use distant::Turns;
 pub(crate) use handshake::{AcceptedConnection, ConnectError, DialledConnection, accept, dial};
 pub(crate) use incoming::{Decoder, Incoming};
 pub(crate) use outbound::SendError;
@@ -139,6 +141,10 @@ impl Links {
                 self.peers.remove(*node);
                 self.add(*node, address.clone(), None);
             }
+        }
+        let view = self.me.view();
+        for (_, peer) in self.peers.iter().filter(|(node, _)| view.is_in_other_region(*node)) {
+            peer.outbound.set_distant();
         }
     }
 

@@ -23,6 +23,7 @@ use tokio::time::Instant;
 use crate::clients::ClientListener;
 use crate::clock::Clock;
 use crate::failure::Failure;
+use crate::links::Turns;
 use crate::peer_contact::PeerContact;
 use crate::reader_slots::ReaderSlots;
 use crate::shutdown::Shutdown;
@@ -68,6 +69,7 @@ pub(crate) struct Me {
     pub(crate) refused_since: Mutex<Option<Instant>>,
     /// Tracks peers that have a different secret.
     pub(crate) secret_mismatch: SecretMismatch,
+    pub(crate) turns: Turns,
 }
 
 /// The identity of a peer that has authenticated.

@@ -169,6 +169,7 @@ impl Dialer {
             biased;
             reason = wait_for_close(&stream) => reason,
             error = self.outbound.drive(&stream) => error.to_string(),
+            never = self.me.turns.share(&*self.outbound) => match never {},
         };
         self.outbound.disconnect();
         tracing::debug!(peer = %self.me.name_of(self.peer), lane = ?self.lane, %reason, "connection lost");

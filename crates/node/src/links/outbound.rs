@@ -8,10 +8,11 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
-use stator_wire::frame::queue::{FrameQueue, MAX_UNCHUNKED_LEN, clear};
+use stator_wire::frame::queue::{ChunkProgress, FrameQueue, MAX_UNCHUNKED_LEN, clear};
 use stator_wire::frame::{FrameError, max_message_len};
 use stator_wire::hello::Lane;
 use stator_wire::proto::ShardEncoder;
@@ -20,6 +21,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::task::yield_now;
 
+use super::distant;
 use crate::me::Me;
 
 /// The limit on bytes queued for one peer, divided among the shards. Only bytes that are already queued
@@ -62,10 +64,14 @@ pub(crate) struct Outbound {
     write_pending: Notify,
     /// Notified when the connection is given up, which must also end a wait for the socket.
     broke: Notify,
+    /// Notified when a large message for another region is queued.
+    large_queued: Notify,
     /// This queue's share of [`QUEUE_LIMIT`].
     limit: usize,
     /// Disables chunking, so that no message is overtaken.
     keeps_order: bool,
+    /// Whether the peer is in another region.
+    is_distant: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -77,6 +83,7 @@ struct Connection {
     queue: FrameQueue,
     /// Encrypted records not yet written to the socket.
     sealed: BytesMut,
+    is_distant: bool,
     /// A fatal error that the connection's task has not handled yet.
     broken: Option<io::Error>,
 }
@@ -89,8 +96,18 @@ impl Outbound {
             connection: Mutex::default(),
             write_pending: Notify::new(),
             broke: Notify::new(),
+            large_queued: Notify::new(),
             limit,
             keeps_order,
+            is_distant: AtomicBool::new(false),
+        }
+    }
+
+    /// Tunes this connection and later ones for a link between regions.
+    pub(super) fn set_distant(&self) {
+        self.is_distant.store(true, Ordering::Relaxed);
+        if let Some(connection) = self.connection.lock().as_mut() {
+            connection.set_distant();
         }
     }
 
@@ -117,6 +134,9 @@ impl Outbound {
             }
         }
         push(&mut connection.queue, &mut connection.encoder).map_err(|_| SendError::TooLong)?;
+        if connection.is_distant && connection.queue.chunk_progress().is_some() {
+            self.large_queued.notify_one();
+        }
         Ok(connection.queue.len() - old_len)
     }
 
@@ -126,7 +146,7 @@ impl Outbound {
         let mut connection = self.connection.lock();
         let Some(connection) = connection.as_mut() else { return };
         // If earlier bytes are still unwritten, `drive` is already waiting for the socket.
-        if connection.queue.is_empty() || !connection.sealed.is_empty() {
+        if !connection.queue.is_ready() || !connection.sealed.is_empty() {
             return;
         }
         connection.write();
@@ -143,7 +163,11 @@ impl Outbound {
         let broken = proof.err().map(io::Error::other);
         let queue = FrameQueue::new(!self.keeps_order).with_max_len(max_message_len(protocol));
         let encoder = ShardEncoder::default();
-        let mut connection = Connection { stream, encoder, sealer, queue, sealed, broken };
+        let mut connection =
+            Connection { stream, encoder, sealer, queue, sealed, is_distant: false, broken };
+        if self.is_distant.load(Ordering::Relaxed) {
+            connection.set_distant();
+        }
         connection.write();
         *self.connection.lock() = Some(connection);
         self.write_pending.notify_one();
@@ -202,14 +226,38 @@ impl Outbound {
     }
 }
 
+impl distant::Chunks for Outbound {
+    async fn queued(&self) {
+        self.large_queued.notified().await;
+    }
+
+    fn progress(&self) -> Option<ChunkProgress> {
+        self.connection.lock().as_ref()?.queue.chunk_progress()
+    }
+
+    fn pause(&self, is_paused: bool) {
+        if let Some(connection) = self.connection.lock().as_mut() {
+            connection.queue.pause_chunks(is_paused);
+            self.write_pending.notify_one();
+        }
+    }
+}
+
 impl Connection {
+    fn set_distant(&mut self) {
+        if !std::mem::replace(&mut self.is_distant, true) {
+            self.queue.use_small_chunks();
+            distant::limit_unsent_bytes(&self.stream);
+        }
+    }
+
     fn queued_bytes(&self) -> usize {
         self.queue.len() + self.sealed.len()
     }
 
     /// Whether the connection is usable and has unsent data.
     fn has_more(&self) -> bool {
-        self.broken.is_none() && !(self.sealed.is_empty() && self.queue.is_empty())
+        self.broken.is_none() && (!self.sealed.is_empty() || self.queue.is_ready())
     }
 
     /// Encrypts and writes until the queue is empty, the socket would block, or [`MAX_BYTES_PER_WRITE`] is
@@ -219,7 +267,7 @@ impl Connection {
         while self.broken.is_none() && total_written < MAX_BYTES_PER_WRITE {
             if self.sealed.is_empty() {
                 clear(&mut self.sealed);
-                if self.queue.is_empty() {
+                if !self.queue.is_ready() {
                     return;
                 }
                 if let Err(error) = self.queue.seal_next(&mut self.sealer, &mut self.sealed) {
@@ -227,7 +275,12 @@ impl Connection {
                     return;
                 }
             }
-            match self.stream.try_write(&self.sealed) {
+            let result = if self.is_distant {
+                distant::try_write(&self.stream, &self.sealed)
+            } else {
+                self.stream.try_write(&self.sealed)
+            };
+            match result {
                 Ok(0) => self.broken = Some(io::ErrorKind::WriteZero.into()),
                 Ok(written) => {
                     self.sealed.advance(written);

@@ -294,3 +294,28 @@ async fn wrong_node_at_address_counts_as_unreachable() {
     })
     .await;
 }
+
+/// The receiver's buffer stands for a slow link: the rest of the large message must not be in the sender's socket yet.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn request_to_another_region_waits_for_few_bytes() {
+    run_local(async {
+        let (a, b) = (Arc::new(me(A, b"")), me(B, b""));
+        let (listener, addresses) = listen().await;
+        SockRef::from(&listener).set_recv_buffer_size(8 << 10).expect("it is a valid size");
+        let (mut links, events) = links(&a);
+        links.set_peers(&addresses);
+        links.peers.get(B).expect("it was set").outbound.set_distant();
+        let mut incoming = accept_until_ok(&listener, &b).await;
+        assert!(matches!(next_event(&events).await, LinkEvent::Up(_)));
+        for payload in [&vec![7; 70_000][..], b"lock"] {
+            links.send(B, |out| out.extend_from_slice(payload)).expect("connected");
+            links.flush();
+        }
+        for len in [4, 70_000] {
+            let frame = incoming.next_frame().await.expect("readable").expect("a frame");
+            assert_eq!(frame.len(), len);
+        }
+    })
+    .await;
+}

@@ -407,6 +407,7 @@ impl NodeParts {
             known_peers: Mutex::default(),
             refused_since: Mutex::default(),
             secret_mismatch: SecretMismatch::default(),
+            turns: crate::links::Turns::default(),
         })
     }
 

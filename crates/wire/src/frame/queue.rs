@@ -16,6 +16,8 @@ use crate::transport::{MAX_PLAINTEXT, Sealer, TransportError};
 pub const MAX_UNCHUNKED_LEN: usize = 256 * 1024;
 /// The maximum chunk size. A chunk and its header fill one record.
 const MAX_CHUNK_LEN: usize = MAX_PLAINTEXT - HEADER_LEN;
+/// The chunk size for a link that may be slow: 65 ms at 500 kbit/s.
+const SMALL_CHUNK_LEN: usize = 4 * 1024;
 /// A batch is closed at this size, since the receiver can't read any of its messages until all have arrived.
 pub const MAX_BATCH: usize = 32 * 1024;
 /// An empty buffer keeps at most this much memory for its next use.
@@ -27,13 +29,26 @@ pub struct FrameQueue {
     /// Whether the peer supports chunked messages.
     chunking: bool,
     max_len: usize,
+    max_unchunked_len: usize,
+    max_chunk_len: usize,
     /// The frames of unchunked messages.
     frames: BytesMut,
     /// The unsent remainder of each large message, preceded by space for a header.
     large: VecDeque<BytesMut>,
     large_bytes: usize,
+    /// How many large messages have been sent completely.
+    large_count: u64,
+    are_chunks_paused: bool,
     /// The offset of the last frame in `frames`, if it is a batch.
     batch_start: Option<usize>,
+}
+
+/// How far the oldest large message has been sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ChunkProgress {
+    /// The number of large messages before it.
+    pub message: u64,
+    pub remaining_bytes: usize,
 }
 
 impl FrameQueue {
@@ -42,9 +57,13 @@ impl FrameQueue {
         Self {
             chunking,
             max_len: MAX_FRAME,
+            max_unchunked_len: MAX_UNCHUNKED_LEN,
+            max_chunk_len: MAX_CHUNK_LEN,
             frames: BytesMut::new(),
             large: VecDeque::new(),
             large_bytes: 0,
+            large_count: 0,
+            are_chunks_paused: false,
             batch_start: None,
         }
     }
@@ -55,13 +74,19 @@ impl FrameQueue {
         if self.chunking { Self { max_len, ..self } } else { self }
     }
 
+    /// Cuts more messages, and into smaller chunks, so that others wait only briefly even on a slow link.
+    pub const fn use_small_chunks(&mut self) {
+        self.max_unchunked_len = MAX_BATCH;
+        self.max_chunk_len = SMALL_CHUNK_LEN;
+    }
+
     /// Queues one message; `encode` appends its payload. A message that is too long is dropped
     /// completely.
     pub fn push(&mut self, encode: impl FnOnce(&mut BytesMut)) -> Result<(), FrameError> {
         let start = self.frames.len();
         self.batch_start = None;
         append_up_to(self.max_len, &mut self.frames, encode)?;
-        if self.chunking && self.frames.len() - start - HEADER_LEN > MAX_UNCHUNKED_LEN {
+        if self.chunking && self.frames.len() - start - HEADER_LEN > self.max_unchunked_len {
             let large = self.frames.split_off(start);
             self.large_bytes += large.len();
             self.large.push_back(large);
@@ -104,6 +129,21 @@ impl FrameQueue {
         self.len() == 0
     }
 
+    /// Whether [`Self::seal_next`] has anything to send.
+    pub fn is_ready(&self) -> bool {
+        !self.frames.is_empty() || (!self.large.is_empty() && !self.are_chunks_paused)
+    }
+
+    /// Holds back the large messages, or lets them go on. Other messages are sent as usual.
+    pub const fn pause_chunks(&mut self, is_paused: bool) {
+        self.are_chunks_paused = is_paused;
+    }
+
+    pub fn chunk_progress(&self) -> Option<ChunkProgress> {
+        let remaining_bytes = self.large.front()?.len();
+        Some(ChunkProgress { message: self.large_count, remaining_bytes })
+    }
+
     /// Encrypts all unchunked messages and the next chunk of a large one. Call this again only after `out`
     /// has been sent, so that messages queued meanwhile overtake the remaining chunks.
     pub fn seal_next(
@@ -116,7 +156,7 @@ impl FrameQueue {
             clear(&mut self.frames);
             self.batch_start = None;
         }
-        self.seal_chunk(sealer, out)
+        if self.are_chunks_paused { Ok(()) } else { self.seal_chunk(sealer, out) }
     }
 
     fn seal_chunk(
@@ -127,7 +167,7 @@ impl FrameQueue {
         let Some(mut large) = self.large.pop_front() else { return Ok(()) };
         self.large_bytes -= large.len();
         let remaining = large.len() - HEADER_LEN;
-        let len = remaining.min(MAX_CHUNK_LEN);
+        let len = remaining.min(self.max_chunk_len);
         let flag = if len < remaining { CHUNK } else { LAST_CHUNK };
         large[..HEADER_LEN].copy_from_slice(&(len as u32 | flag).to_le_bytes());
         sealer.seal(&large[..HEADER_LEN + len], out)?;
@@ -136,6 +176,8 @@ impl FrameQueue {
             large.advance(len);
             self.large_bytes += large.len();
             self.large.push_front(large);
+        } else {
+            self.large_count += 1;
         }
         Ok(())
     }
