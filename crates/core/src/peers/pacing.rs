@@ -65,8 +65,10 @@ impl DistantLink {
     }
 
     pub fn expire(&mut self, now: Instant, probe_time: Duration) {
-        self.sends.expire(now, probe_time);
-        self.pulls.expire(now, probe_time);
+        for window in [&mut self.sends, &mut self.pulls] {
+            window.expire(now, probe_time);
+            window.review_pause(now, probe_time);
+        }
     }
 }
 
@@ -87,5 +89,22 @@ mod tests {
         assert!(link.sends.awaits_large(large) && link.is_push_due(at(6)));
         link.expire(at(125), Duration::ZERO);
         assert!(link.sends.room(at(125)).is_some());
+    }
+
+    #[test]
+    fn long_pause_ends_once_probes_are_quick_again() {
+        let at = |seconds| Instant::default().after(Duration::from_secs(seconds));
+        let round_trip = Duration::from_millis(70);
+        let probe_time = Duration::from_secs(12);
+        let mut link = DistantLink::default();
+        let id = RequestId::new(0, 1);
+        link.sends.start(id, 1 << 20, at(0), at(13));
+        let service_time = Duration::ZERO;
+        link.sends
+            .finish(id, Arrival { at: at(12), service_time, bytes: None, round_trip, probe_time });
+        link.expire(at(13), probe_time);
+        assert!(link.sends.room(at(60)).is_none());
+        link.expire(at(14), round_trip);
+        assert!(link.sends.room(at(19)).is_some());
     }
 }

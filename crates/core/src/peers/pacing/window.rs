@@ -36,6 +36,8 @@ const MAX_DUTY_DIVISOR: u128 = 8;
 const MIN_BYTES_PER_SECOND: u64 = 8 << 10;
 /// Also limits the wait for a transfer beyond its deadline.
 const MAX_WAIT: Duration = Duration::from_mins(2);
+/// The longest pause while probes don't queue. A transfer may have been late only because its peer was frozen.
+const MAX_IDLE_PAUSE: Duration = Duration::from_secs(5);
 
 /// What TCP sends in the first round trip after it has been idle for [`TCP_IDLE_TIME`].
 const TCP_INITIAL_BYTES: usize = 14_000;
@@ -182,6 +184,13 @@ impl Window {
         let decayed = self.tcp_bytes - self.tcp_bytes / GROWTH_DIVISOR;
         self.tcp_bytes = TCP_INITIAL_BYTES.max(decayed).max(2 * transfer.flight);
         self.bytes_in_flight -= transfer.bytes;
+    }
+
+    /// Shortens a long pause if the link is clear.
+    pub(super) fn review_pause(&mut self, now: Instant, probe_time: Duration) {
+        if probe_time <= self.base.unwrap_or(MAX_BASE) + TARGET_DELAY {
+            self.paused_until = self.paused_until.min(now.after(MAX_IDLE_PAUSE));
+        }
     }
 
     /// Ends the transfers that are lost. A large one, or one on a crowded link, is only late, and others would queue behind it.
