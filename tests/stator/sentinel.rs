@@ -84,6 +84,31 @@ fn survivor_announces_itself_under_each_known_name() {
 }
 
 #[test]
+fn stopping_node_names_its_successor_and_dismisses_subscribers() {
+    let mut cluster = Cluster::three();
+    cluster.wait_up();
+    let [mut quiet, mut busy, mut publisher] =
+        [0, 0, 1].map(|node| Redis::connect(&cluster.nodes[node].resp));
+    quiet.command("SUBSCRIBE +switch-master");
+    busy.command("SUBSCRIBE news");
+    // A stopping node closes a connection at once if it has been idle for this long.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    let expected =
+        format!("[message, +switch-master, mymaster 127.0.0.1 {} ", port(&cluster.nodes[0]));
+    std::thread::scope(|scope| {
+        publisher.command("PUBLISH news again");
+        let stop = scope.spawn(|| cluster.nodes[0].stop());
+        while !stop.is_finished() {
+            publisher.command("PUBLISH news again");
+            std::thread::sleep(std::time::Duration::from_millis(50));
+        }
+    });
+    while !quiet.reply().starts_with(&expected) {}
+    let log = cluster.nodes[0].read_log();
+    assert!(!log.contains("did not end in time"), "{log}");
+}
+
+#[test]
 fn node_without_quorum_sends_clients_away() {
     let mut cluster = Cluster::three();
     let mut subscriber = Redis::connect(&cluster.nodes[0].resp);

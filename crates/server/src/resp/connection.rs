@@ -218,6 +218,10 @@ impl<'a> Connection<'a> {
                 self.stream.close().await;
                 return Ok(());
             }
+            // A subscriber's messages would keep it from ever being idle.
+            if self.stream.is_closing() && self.client.subscriptions.count() > 0 {
+                return self.dismiss_subscriber().await;
+            }
             // Close even if the next command is partially received, which is always the case during a bulk
             // import.
             if self.is_eof || self.is_draining && self.has_replied {
@@ -264,12 +268,23 @@ impl<'a> Connection<'a> {
         }
     }
 
+    /// Closes the connection, after naming the next master if the client follows failovers.
+    async fn dismiss_subscriber(&mut self) -> io::Result<()> {
+        if self.client.subscriptions.follows_failovers() {
+            let farewell = failover::farewell(self.api).await;
+            self.reply(Ok(self.client.subscriptions.announcement_pushes(farewell))).await?;
+        }
+        self.close().await
+    }
+
     /// Waits for a subscriber's next command or messages.
     async fn listen(&mut self) -> io::Result<Flow> {
         let received = tokio::select! {
             biased;
             read = self.stream.read(&mut self.read_buf, ReadMode::Subscriber) => {
-                return Ok(if read? == 0 { Flow::Close } else { Flow::Continue });
+                // During a shutdown, the caller dismisses the subscriber.
+                let has_ended = read? == 0 && !self.stream.is_closing();
+                return Ok(if has_ended { Flow::Close } else { Flow::Continue });
             }
             () = self.api.failover.isolation.notified() => {
                 Err(Failure::refused("this node reaches too few others, and would miss their messages: subscribe at another node"))

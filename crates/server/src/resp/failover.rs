@@ -12,7 +12,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use stator_core::identity::NodeId;
 use stator_core::ring::view::{Suspicion, View};
-use tokio::sync::{Notify, broadcast};
+use tokio::sync::{Notify, OnceCell, broadcast};
 
 use super::api_state::ApiState;
 use super::commands::sentinel::{MASTER_NAMES, Topology, can_be_master};
@@ -34,6 +34,7 @@ pub(super) struct Failover {
     /// The names that clients have asked for, latest last.
     names: Mutex<VecDeque<Bytes>>,
     announcements: broadcast::Sender<Announcement>,
+    farewell: OnceCell<Announcement>,
     /// Notified repeatedly while the node has no quorum.
     pub(super) isolation: Notify,
 }
@@ -44,6 +45,7 @@ impl Failover {
         Self {
             names: Mutex::default(),
             announcements: broadcast::Sender::new(1),
+            farewell: OnceCell::new(),
             isolation: Notify::new(),
         }
     }
@@ -67,16 +69,26 @@ impl Failover {
     }
 
     /// `addresses` has the host and port of the old master, and those of the new one.
-    fn announce(&self, addresses: &str) {
+    fn announcement(&self, addresses: &str) -> Announcement {
         let names = self.names.lock();
         let names = MASTER_NAMES
             .iter()
             .map(|name| name.as_bytes())
             .chain(names.iter().map(|name| &name[..]));
         let message = |name| Bytes::from([name, b" ".as_slice(), addresses.as_bytes()].concat());
-        // There may be no subscriber.
-        let _ = self.announcements.send(names.map(message).collect());
+        names.map(message).collect()
     }
+}
+
+/// The last announcement of a stopping node, whose ports may close before [`watch`] notices the stop.
+pub(super) async fn farewell(api: &ApiState) -> &Announcement {
+    let announcement = async || {
+        let topology = Topology::fetch(api).await.ok();
+        let addresses =
+            topology.and_then(|topology| topology.switch_from(&topology, Some(api.backend.me())));
+        addresses.map(|addresses| api.failover.announcement(&addresses)).unwrap_or_default()
+    };
+    api.failover.farewell.get_or_init(announcement).await
 }
 
 /// For how many checks in a row each peer has been suspected.
@@ -139,7 +151,8 @@ pub(super) async fn watch(api: Weak<ApiState>) {
         if let Some((old_members, old_topology)) = &last {
             let gone = old_members.difference(&members).next().copied();
             if let Some(addresses) = topology.switch_from(old_topology, gone) {
-                api.failover.announce(&addresses);
+                // There may be no subscriber.
+                let _ = api.failover.announcements.send(api.failover.announcement(&addresses));
             }
         }
         last = Some((members, topology));

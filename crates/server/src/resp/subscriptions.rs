@@ -213,11 +213,19 @@ impl Subscriptions {
             messages = next_messages(self.subscriber.as_ref(), node) => messages,
             notifications = next_notifications(self.receiver.as_mut(), batch, node) => notifications,
             announcement = next_announcement(self.announcements.as_mut()) => {
-                let channel = Bytes::from_static(SWITCH_CHANNEL.as_bytes());
-                let messages = announcement.iter().flat_map(|message| self.pushes(&channel, message));
-                Ok(SubscriptionEvent::Messages(Reply::Sequence(messages.collect())))
+                Ok(SubscriptionEvent::Messages(self.announcement_pushes(&announcement)))
             }
         }
+    }
+
+    pub(super) const fn follows_failovers(&self) -> bool {
+        self.announcements.is_some()
+    }
+
+    pub(super) fn announcement_pushes(&self, announcement: &Announcement) -> Reply {
+        let channel = Bytes::from_static(SWITCH_CHANNEL.as_bytes());
+        let messages = announcement.iter().flat_map(|message| self.pushes(&channel, message));
+        Reply::Sequence(messages.collect())
     }
 
     /// A message once for each subscription that matches its channel.
