@@ -163,7 +163,7 @@ impl Put {
             self.sets.mark_durable(AckedCopy { holder: cx.view.me, hint_owner: None });
         }
         self.send_to_all(cx);
-        if ring.has_several_regions() {
+        if cx.view.writes_to_several_regions() {
             self.deliver_to_other_regions(ring, cx);
         }
         cx.set_timer(self.info.deadline.at(), Timer::Deadline(self.info.id));

@@ -208,6 +208,13 @@ impl View {
         self.transition.as_deref().filter(|transition| transition.to().version == ring.version)
     }
 
+    /// Includes a region that is leaving, since a cancellation relies on its owners having every write.
+    #[inline]
+    pub fn writes_to_several_regions(&self) -> bool {
+        let old_ring = self.transition.as_ref().map(|transition| transition.from());
+        self.ring.iter().chain(old_ring).any(|ring| ring.has_several_regions())
+    }
+
     /// This node's epoch for a partition.
     pub fn epoch(&self, partition: Partition) -> Epoch {
         let version = self.ring_version();

@@ -233,7 +233,10 @@ impl Tasks {
         let view = cx.view;
         cx.deliveries.retain_backlogs(|partition, primary| {
             view.is_replica(partition)
-                && view.ring.as_ref().is_some_and(|ring| ring.owns(primary, partition))
+                && view.ring.as_ref().is_some_and(|ring| {
+                    ring.owns(primary, partition)
+                        || view.placement(ring, partition, None).owns(primary, partition)
+                })
         });
         make_readable(cx);
         if cx.now.instant >= cx.readable.recovery_starts_at {

@@ -469,6 +469,20 @@ fn cancelled_owner_hands_over_to_the_other_region() {
 }
 
 #[test]
+fn leaving_region_gets_writes_while_the_change_can_be_cancelled() {
+    run_regions(&[3, 1], |drill| {
+        let cart = key("default", "cart");
+        drill.kill(&[2]);
+        drill.commit(0, Some(3), StagedChange::Leave);
+        drill.wait(5);
+        assert!(!drill.world.layout.ring.has_several_regions());
+        drill.set(0, &cart, "apple", Expiry::Never);
+        drill.advance(3 * ONE_WAY);
+        assert!(drill.stores(3, &cart));
+    });
+}
+
+#[test]
 fn confirmed_writes_and_locks_outlive_one_of_three_regions() {
     run_regions(&[3, 3, 3], |drill| {
         let (likes, lock) = (key("strict", "likes"), key("strong.a", "lock"));
