@@ -203,7 +203,15 @@ impl Peers {
     pub fn arrival(&self, peer: NodeId, at: Instant) -> Arrival {
         let round_trip = self.round_trip(peer);
         let probe_time = self.probes.latest_time(peer, at);
-        Arrival { at, service_time: Duration::ZERO, bytes: None, round_trip, probe_time }
+        let min_probe_time = Some(self.probes.probe_time(peer)).filter(|time| !time.is_zero());
+        Arrival {
+            at,
+            service_time: Duration::ZERO,
+            bytes: None,
+            round_trip,
+            probe_time,
+            min_probe_time,
+        }
     }
 
     /// Whether `peer` is distant, compared with the nearest majority of `owners`.

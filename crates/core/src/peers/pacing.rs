@@ -100,8 +100,17 @@ mod tests {
         let id = RequestId::new(0, 1);
         link.sends.start(id, 1 << 20, at(0), at(13));
         let service_time = Duration::ZERO;
-        link.sends
-            .finish(id, Arrival { at: at(12), service_time, bytes: None, round_trip, probe_time });
+        link.sends.finish(
+            id,
+            Arrival {
+                at: at(12),
+                service_time,
+                bytes: None,
+                round_trip,
+                probe_time,
+                min_probe_time: None,
+            },
+        );
         link.expire(at(13), probe_time);
         assert!(link.sends.room(at(60)).is_none());
         link.expire(at(14), round_trip);

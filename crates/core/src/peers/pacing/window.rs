@@ -11,8 +11,8 @@ use std::time::Duration;
 use crate::protocol::message::RequestId;
 use crate::time::Instant;
 
+/// A window also starts with this size, since all windows of a region may start at once.
 const MIN_BYTES: usize = 8 << 10;
-const INITIAL_BYTES: usize = 16 << 10;
 const MAX_BYTES: usize = 16 << 20;
 const LARGE_BYTES: usize = 32 << 10;
 /// The approximate size of a message without its states.
@@ -97,12 +97,14 @@ pub struct Arrival {
     pub round_trip: Duration,
     /// The round trip of the latest probe.
     pub probe_time: Duration,
+    /// The shortest round trip of the recent probes, if there was one.
+    pub min_probe_time: Option<Duration>,
 }
 
 impl Default for Window {
     fn default() -> Self {
         Self {
-            limit: INITIAL_BYTES,
+            limit: MIN_BYTES,
             duty: FULL_DUTY,
             is_starting: true,
             in_flight: BTreeMap::new(),
@@ -161,6 +163,8 @@ impl Window {
         let now = arrival.at;
         let bytes = arrival.bytes.unwrap_or(transfer.bytes);
         let latency = now.since(transfer.sent_at).saturating_sub(arrival.service_time);
+        // The first transfer may already have queued behind those of other shards.
+        self.base = self.base.or(arrival.min_probe_time.map(|time| time.min(MAX_BASE)));
         let base = if bytes <= LARGE_BYTES {
             self.update_base(latency, now)
         } else {
@@ -230,7 +234,7 @@ impl Window {
     }
 
     const fn restart(&mut self) {
-        self.limit = INITIAL_BYTES;
+        self.limit = MIN_BYTES;
         self.duty = FULL_DUTY;
         self.is_starting = true;
     }

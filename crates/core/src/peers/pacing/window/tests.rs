@@ -5,7 +5,14 @@ use super::*;
 const ROUND_TRIP: Duration = Duration::from_millis(70);
 
 fn arrival(at: Instant, round_trip: Duration) -> Arrival {
-    Arrival { at, service_time: Duration::ZERO, bytes: None, round_trip, probe_time: round_trip }
+    Arrival {
+        at,
+        service_time: Duration::ZERO,
+        bytes: None,
+        round_trip,
+        probe_time: round_trip,
+        min_probe_time: None,
+    }
 }
 
 /// A sender that always has 10 kB to send, on a link with one queue.
@@ -88,10 +95,10 @@ fn wrong_estimate_of_the_round_trip_is_ignored() {
     let mut now = Instant::default();
     for number in 1..20 {
         let id = RequestId::new(0, number);
-        window.start(id, INITIAL_BYTES / 3, now, now.after(Duration::from_secs(5)));
+        window.start(id, MIN_BYTES / 3, now, now.after(Duration::from_secs(5)));
         now = now.after(Duration::from_millis(150));
         window.finish(id, arrival(now, Duration::from_millis(1)));
-        assert_eq!(window.room(now), Some(INITIAL_BYTES));
+        assert_eq!(window.room(now), Some(MIN_BYTES));
     }
 }
 
@@ -147,4 +154,15 @@ fn crowded_link_is_no_longer_route() {
     assert_eq!((window.base, window.limit), (Some(ROUND_TRIP), MIN_BYTES));
     // After 2 s for 10 kB, the minimum rate allows a pause of 1.2 s.
     assert_eq!(100 * window.duty / FULL_DUTY, 61);
+}
+
+#[test]
+fn first_transfer_in_a_queue_is_late() {
+    let start = Instant::default();
+    let mut window = Window::default();
+    let id = RequestId::new(0, 1);
+    window.start(id, 10_000, start, start.after(Duration::from_secs(5)));
+    let late = arrival(start.after(Duration::from_millis(500)), ROUND_TRIP);
+    window.finish(id, Arrival { min_probe_time: Some(ROUND_TRIP), ..late });
+    assert_eq!((window.limit, window.duty), (MIN_BYTES, FULL_DUTY / 2));
 }
