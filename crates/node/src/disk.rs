@@ -63,8 +63,8 @@ impl DiskGauge {
         self.written >= CHECK_INTERVAL_BYTES
     }
 
-    /// Measures free space, and returns the new level if it has changed. If the disk is nearly full, also
-    /// asks the store to reclaim space.
+    /// Measures free space, and returns the new level if it has changed. Also tells the store, which hurries
+    /// to free space on a full disk.
     pub(crate) fn check(&mut self, store: &dyn Store) -> Option<DiskLevel> {
         self.written = 0;
         let new_level = match file_system::disk_space(&self.path) {
@@ -76,9 +76,7 @@ impl DiskGauge {
                 None
             }
         };
-        if self.level >= DiskLevel::Low {
-            store.reclaim();
-        }
+        store.set_disk_level(self.level);
         new_level
     }
 

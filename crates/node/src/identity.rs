@@ -44,6 +44,7 @@ const LOCK_FILE: &str = "lock";
 const IDENTITY_DIR: &str = "identity";
 const STORE_DIR: &str = "store";
 const QUARANTINE_PREFIX: &str = "store.aside-";
+const DAMAGED_PREFIX: &str = "damaged-";
 /// The directory into which a damaged store's readable data is copied.
 const SALVAGE_DIR: &str = "store.salvage";
 /// The name that [`SALVAGE_DIR`] gets once the copy is complete.
@@ -123,7 +124,7 @@ impl DataDir {
     /// Quarantines the store by renaming it. The new name includes `boot`, the last boot that used the store.
     /// Nothing is deleted.
     pub(crate) fn quarantine_store(&self, boot: BootNumber) -> Result<PathBuf, StartError> {
-        let quarantine_path = self.unused_quarantine_path(boot);
+        let quarantine_path = self.unused_path(QUARANTINE_PREFIX, boot);
         self.rename(&self.store(), &quarantine_path)?;
         Ok(quarantine_path)
     }
@@ -137,9 +138,13 @@ impl DataDir {
         paths
     }
 
-    fn unused_quarantine_path(&self, boot: BootNumber) -> PathBuf {
-        let candidates =
-            (0..).map(|suffix| self.root.join(format!("{QUARANTINE_PREFIX}{}-{suffix}", boot.0)));
+    /// A place for the damaged files of a store that stays in use.
+    pub(crate) fn unused_damaged_path(&self, boot: BootNumber) -> PathBuf {
+        self.unused_path(DAMAGED_PREFIX, boot)
+    }
+
+    fn unused_path(&self, prefix: &str, boot: BootNumber) -> PathBuf {
+        let candidates = (0..).map(|suffix| self.root.join(format!("{prefix}{}-{suffix}", boot.0)));
         candidates.into_iter().find(|path| !file_system::exists(path)).expect("some number is free")
     }
 

@@ -6,6 +6,9 @@
 //! Readable hints are kept, since they are independent of each other.
 //! After a gap in the log, or the loss of the node's metadata, any partition may be missing data.
 //!
+//! After a damaged block, only keys are read, and the unreadable ranges are dropped in place. The tables that had them are kept
+//! in `DATA/damaged-N-M`. A store that lacks whole files, or can't be written, is read and copied instead:
+//!
 //! ```text
 //! DATA/store            the damaged store, until the copy is complete and on disk
 //! DATA/store.salvage    the incomplete copy: the next start deletes it
@@ -28,8 +31,8 @@ use stator_core::replica::{
 };
 use stator_core::token::{Partition, Token};
 use stator_store::{
-    DiskSettings, OpenedStore, clear_suspect, copy_range, copy_readable, find_damage, is_readable,
-    open_on_disk,
+    DiskSettings, Excision, OpenedStore, clear_suspect, copy_range, copy_readable, find_damage,
+    has_readable_keys, is_readable, open_on_disk,
 };
 
 pub use self::accept::{AcceptedLoss, accept_loss};
@@ -63,24 +66,44 @@ struct DamageReport {
     partial: Vec<KeyRange>,
     /// Like `partial`, for partitions that are refilled.
     refilled: Vec<KeyRange>,
-    /// The ranges of hints whose keys are all readable.
-    hints: Vec<KeyRange>,
-    has_lost_hints: bool,
+    /// The remaining ranges of damaged partitions.
+    lost: Vec<KeyRange>,
+    hints: Ranges,
     records: MetaRecords,
+}
+
+/// Ranges whose keys are all readable, and the others.
+#[derive(Debug, Default)]
+struct Ranges {
+    readable: Vec<KeyRange>,
+    unreadable: Vec<KeyRange>,
+}
+
+/// How a damaged store is salvaged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Method {
+    /// Damaged values are left to the running node.
+    InPlace,
+    Copy,
 }
 
 /// The readable part of the node's metadata records.
 #[derive(Debug, Default)]
 struct MetaRecords {
-    readable: Vec<KeyRange>,
-    is_intact: bool,
+    ranges: Ranges,
     /// Whether any missing records can't be rebuilt.
     is_lost: bool,
 }
 
 impl DamageReport {
     fn is_intact(&self) -> bool {
-        self.damaged.is_empty() && !self.has_lost_hints && self.records.is_intact
+        self.damaged.is_empty()
+            && !self.has_lost_hints()
+            && self.records.ranges.unreadable.is_empty()
+    }
+
+    fn has_lost_hints(&self) -> bool {
+        !self.hints.unreadable.is_empty()
     }
 
     fn count(&self, treatment: SalvageAction) -> usize {
@@ -88,8 +111,8 @@ impl DamageReport {
     }
 }
 
-/// Returns a store that the node can start on: `opened` if it is intact, otherwise a copy of its readable
-/// part or an empty store. If a damaged store was quarantined, also returns its new path.
+/// Returns a store that the node can start on: `opened` if it is intact, otherwise its readable part or an
+/// empty store. If damaged files were set aside, also returns their path.
 pub(crate) fn salvage(
     opened: OpenedStore,
     loss: Loss,
@@ -97,7 +120,8 @@ pub(crate) fn salvage(
     data_dir: &DataDir,
     identity: &Identity,
 ) -> Result<(Arc<dyn Store>, Option<PathBuf>), StartError> {
-    let OpenedStore { store, gap, suspect_reason, needs_conversion, .. } = opened;
+    let OpenedStore { store, gap, suspect_reason, needs_conversion, is_segment_missing, .. } =
+        opened;
     let Some(reason) = gap.map(|gap| gap.to_string()).or(suspect_reason) else {
         return Ok((store, None));
     };
@@ -122,41 +146,66 @@ pub(crate) fn salvage(
     if min_damage == Damage::Keys && loss == Loss::NotAccepted {
         return Err(data_lost());
     }
-    tracing::warn!(why = %reason, "the store may be damaged: the node reads all of it before it starts");
+    let needs_copy = min_damage == Damage::Keys || needs_conversion || is_segment_missing;
+    let method = if needs_copy { Method::Copy } else { Method::InPlace };
+    tracing::warn!(why = %reason, "the store may be damaged: the node checks it before it starts");
     let mut report = DamageReport { records, ..DamageReport::default() };
     if let Some(ownership) = ownership {
-        scan_partitions(&*store, ownership, min_damage, &mut report).map_err(store_error)?;
+        scan_partitions(&*store, ownership, min_damage, method, &mut report)
+            .map_err(store_error)?;
     }
     if report.is_intact() && !needs_conversion {
         clear_suspect(&data_dir.store())
             .map_err(|error| store_error(StoreError::Engine(error.to_string())))?;
-        tracing::info!("the whole store can be read: it is used as it is");
+        tracing::info!("no damage was found: the store is used as it is");
         return Ok((store, None));
     }
     if report.count(SalvageAction::AcceptLoss) > 0 && loss == Loss::NotAccepted {
         return Err(data_lost());
     }
-    create_salvage_copy(&*store, &report, settings, data_dir, identity)?;
-    drop(store);
-    let quarantine_path = data_dir.finish_salvage(identity.store_boot)?;
-    if report.partial.is_empty() {
+    let quarantine_path = if method == Method::InPlace {
+        let excision = excision(&*store, &report, identity).map_err(store_error)?;
+        drop(store);
+        let aside = data_dir.unused_damaged_path(identity.store_boot);
+        excision.apply(&data_dir.store(), &aside)?;
+        aside
+    } else {
+        create_salvage_copy(&*store, &report, settings, data_dir, identity)?;
+        drop(store);
+        data_dir.finish_salvage(identity.store_boot)?
+    };
+    let refilled = report.count(SalvageAction::Refill);
+    if report.count(SalvageAction::Quarantine) + report.count(SalvageAction::AcceptLoss) == 0 {
         tracing::error!(
             aside = %quarantine_path.display(), lost = report.damaged.len(), kept = report.intact.len(),
-            hints_lost = report.has_lost_hints,
-            "the store is damaged: its readable part was copied to a new one, and the other replicas \
-             refill the partitions that could not be read. The damaged store was set aside: delete it \
-             once the node counts in reads again, unless other nodes have lost data too. Check the disk"
+            hints_lost = report.has_lost_hints(),
+            "the store is damaged: its readable part was kept, and the other replicas refill the \
+             partitions that could not be read. The damaged files were set aside: delete them once the \
+             node counts in reads again, unless other nodes have lost data too. Check the disk"
         );
     } else {
         tracing::error!(
-            aside = %quarantine_path.display(), refilled = report.count(SalvageAction::Refill),
-            hints_lost = report.has_lost_hints,
-            "the store is damaged: its readable part was copied to a new one. No other replica has the \
-             objects named above, so requests for them fail until they are replaced or deleted, or \
-             dropped by `stator accept-loss`. The damaged store was set aside; check the disk"
+            aside = %quarantine_path.display(), refilled, hints_lost = report.has_lost_hints(),
+            "the store is damaged: its readable part was kept. No other replica has the objects named \
+             above, so requests for them fail until they are replaced or deleted, or dropped by \
+             `stator accept-loss`. The damaged files were set aside; check the disk"
         );
     }
     Ok((open_on_disk(&data_dir.store(), settings)?.store, Some(quarantine_path)))
+}
+
+/// Plans the repair in place.
+fn excision(
+    store: &dyn Store,
+    report: &DamageReport,
+    identity: &Identity,
+) -> Result<Excision, StoreError> {
+    let outdated = outdated_records(report, identity);
+    let records = report.records.ranges.unreadable.iter().chain(&outdated);
+    let mut ranges: Vec<_> = records.map(|range| (Keyspace::Meta, range.clone())).collect();
+    ranges.extend(report.lost.iter().map(|range| (Keyspace::Objects, range.clone())));
+    ranges.extend(report.hints.unreadable.iter().map(|range| (Keyspace::Hints, range.clone())));
+    Ok(Excision { record: loss_record(store, report, identity)?, ranges })
 }
 
 /// Durably copies the readable part of a store to a new one. On failure the copy is deleted, because if it
@@ -198,6 +247,7 @@ fn scan_partitions(
     store: &dyn Store,
     ownership: Ownership<'_>,
     min_damage: Damage,
+    method: Method,
     report: &mut DamageReport,
 ) -> Result<(), StoreError> {
     let (partitions, mut last_logged) = (ownership.ring.partitions, Instant::now());
@@ -208,32 +258,39 @@ fn scan_partitions(
         }
         let (first, last) = partitions.range_of(partition);
         let objects = StoreKey::range(first, last);
-        let damage = find_damage(store, Keyspace::Objects, &objects)?;
-        let treatment = ownership.action(partition, damage.max(min_damage));
-        let find_readable = |keyspace, bisection, ranges: &mut _| {
-            bisect(store, keyspace, (first, last), bisection, ranges)
+        let damage = match method {
+            Method::Copy => find_damage(store, Keyspace::Objects, &objects)?,
+            Method::InPlace if has_readable_keys(store, Keyspace::Objects, &objects)? => {
+                Damage::None
+            }
+            Method::InPlace => Damage::Keys,
         };
+        let treatment = ownership.action(partition, damage.max(min_damage));
+        let split = |keyspace, depth, ranges: &mut _| {
+            bisect(store, keyspace, (first, last), Bisection::Depth(depth), ranges)
+        };
+        let mut ranges = Ranges::default();
         match treatment {
             SalvageAction::Keep => report.intact.push(objects),
             // After a gap in the log, a readable row may predate a tombstone that was collected since.
             SalvageAction::Refill if min_damage == Damage::None => {
-                let bisection = Bisection::Depth(MAX_REFILL_BISECT_DEPTH);
-                find_readable(Keyspace::Objects, bisection, &mut report.refilled)?;
+                split(Keyspace::Objects, MAX_REFILL_BISECT_DEPTH, &mut ranges)?;
+                report.refilled.append(&mut ranges.readable);
             }
-            SalvageAction::Drop | SalvageAction::Refill => {}
+            SalvageAction::Drop | SalvageAction::Refill => report.lost.push(objects),
             SalvageAction::Quarantine => report.partial.push(objects),
             SalvageAction::AcceptLoss => {
                 // A damaged set or map is dropped whole. A new head would adopt members that had expired, and a restore
                 // would keep an incomplete one.
-                let bisection = Bisection::Depth(MAX_BISECT_DEPTH);
-                find_readable(Keyspace::Objects, bisection, &mut report.partial)?;
+                split(Keyspace::Objects, MAX_BISECT_DEPTH, &mut ranges)?;
+                report.partial.append(&mut ranges.readable);
             }
         }
+        report.lost.append(&mut ranges.unreadable);
         if treatment != SalvageAction::Keep {
             report.damaged.push((partition, treatment));
         }
-        report.has_lost_hints |=
-            !find_readable(Keyspace::Hints, Bisection::Depth(MAX_BISECT_DEPTH), &mut report.hints)?;
+        split(Keyspace::Hints, MAX_BISECT_DEPTH, &mut report.hints)?;
     }
     Ok(())
 }
@@ -246,32 +303,34 @@ enum Bisection {
     ToEdges(u32),
 }
 
-/// Collects the parts of a token range whose keys are all readable. Returns whether that is the whole range.
+/// Splits a token range into the parts whose keys are all readable, and the others.
 fn bisect(
     store: &dyn ReadStore,
     keyspace: Keyspace,
     (first, last): (Token, Token),
     bisection: Bisection,
-    readable: &mut Vec<KeyRange>,
-) -> Result<bool, StoreError> {
-    let has_keys = |first, last| -> Result<bool, StoreError> {
-        Ok(find_damage(store, keyspace, &StoreKey::range(first, last))? < Damage::Keys)
-    };
+    ranges: &mut Ranges,
+) -> Result<(), StoreError> {
+    let has_keys = |first, last| has_readable_keys(store, keyspace, &StoreKey::range(first, last));
     if has_keys(first, last)? {
-        readable.push(StoreKey::range(first, last));
-        return Ok(true);
+        ranges.readable.push(StoreKey::range(first, last));
+        return Ok(());
     }
     let rest = match bisection {
-        _ if first == last => return Ok(false),
-        Bisection::ToEdges(0) if has_keys(first, first)? || has_keys(last, last)? => bisection,
-        Bisection::Depth(0) | Bisection::ToEdges(0) => return Ok(false),
-        Bisection::Depth(depth) => Bisection::Depth(depth - 1),
-        Bisection::ToEdges(depth) => Bisection::ToEdges(depth - 1),
+        _ if first == last => None,
+        Bisection::ToEdges(0) if has_keys(first, first)? || has_keys(last, last)? => {
+            Some(bisection)
+        }
+        Bisection::Depth(depth) => depth.checked_sub(1).map(Bisection::Depth),
+        Bisection::ToEdges(depth) => depth.checked_sub(1).map(Bisection::ToEdges),
+    };
+    let Some(rest) = rest else {
+        ranges.unreadable.push(StoreKey::range(first, last));
+        return Ok(());
     };
     let middle = Token::new(first.get() + (last.get() - first.get()) / 2);
-    let is_lower_readable = bisect(store, keyspace, (first, middle), rest, readable)?;
-    let upper = (Token::new(middle.get() + 1), last);
-    Ok(bisect(store, keyspace, upper, rest, readable)? && is_lower_readable)
+    bisect(store, keyspace, (first, middle), rest, ranges)?;
+    bisect(store, keyspace, (Token::new(middle.get() + 1), last), rest, ranges)
 }
 
 /// The ranges of objects or hints whose keys are all readable, in ascending order.
@@ -279,25 +338,28 @@ pub(crate) fn readable_ranges(
     store: &dyn ReadStore,
     keyspace: Keyspace,
 ) -> Result<Vec<KeyRange>, StoreError> {
-    let (ring, mut ranges) = ((Token::new(0), Token::new(u128::MAX)), Vec::new());
+    let ring = (Token::new(0), Token::new(u128::MAX));
+    let mut ranges = Ranges::default();
     bisect(store, keyspace, ring, Bisection::ToEdges(MAX_BISECT_DEPTH), &mut ranges)?;
-    Ok(ranges)
+    Ok(ranges.readable)
 }
 
 /// Finds the readable metadata records, checking each one-byte key prefix separately. Damage to saved Merkle
 /// trees, change logs or key indexes doesn't count as a loss, because they can be rebuilt.
 fn readable_records(store: &dyn Store) -> Result<MetaRecords, StoreError> {
-    if is_readable(store, Keyspace::Meta, &full_range())? {
-        return Ok(MetaRecords { readable: vec![full_range()], is_intact: true, is_lost: false });
-    }
     let mut records = MetaRecords::default();
+    if is_readable(store, Keyspace::Meta, &full_range())? {
+        records.ranges.readable.push(full_range());
+        return Ok(records);
+    }
     let rebuildable = [snapshot_rows(), change_log_rows(), key_index_rows()];
     for prefix in 0..=u8::MAX {
         let range = KeyRange { from: vec![prefix].into(), to: vec![prefix].into() };
         if is_readable(store, Keyspace::Meta, &range)? {
-            records.readable.push(range);
-        } else if !rebuildable.iter().any(|rows| rows.from.starts_with(&range.from)) {
-            records.is_lost = true;
+            records.ranges.readable.push(range);
+        } else {
+            records.is_lost |= !rebuildable.iter().any(|rows| rows.from.starts_with(&range.from));
+            records.ranges.unreadable.push(range);
         }
     }
     Ok(records)
@@ -312,13 +374,10 @@ fn copy_ranges(
     copy: &dyn Store,
     report: &DamageReport,
 ) -> Result<(), StoreError> {
-    for range in &report.records.readable {
+    for range in &report.records.ranges.readable {
         copy_range(store, copy, Keyspace::Meta, range)?;
     }
-    // Drop change logs and key indexes entirely: a reader can detect a missing log, but not a missing entry.
-    copy.drop_range(Keyspace::Meta, &change_log_rows())?;
-    copy.drop_range(Keyspace::Meta, &key_index_rows())?;
-    for range in &report.hints {
+    for range in &report.hints.readable {
         let count = copy_readable(store, copy, Keyspace::Hints, range)?.len();
         if count > 0 {
             tracing::warn!(
@@ -356,27 +415,49 @@ fn copy_ranges(
     Ok(())
 }
 
-/// Records each damaged partition's `SalvageAction` in the copy, and syncs the copy.
+/// Records the losses in the copy, and syncs it.
 fn record_losses(
     copy: &dyn Store,
     report: &DamageReport,
     identity: &Identity,
 ) -> Result<(), StoreError> {
-    let (mut rounds, mut batch) = (Rounds::default(), Batch::new());
-    rounds.load(|_| true, copy)?;
+    for range in outdated_records(report, identity) {
+        copy.drop_range(Keyspace::Meta, &range)?;
+    }
+    copy.write(&[loss_record(copy, report, identity)?])?;
+    copy.sync()
+}
+
+/// The metadata that a salvage drops although it is readable.
+fn outdated_records(report: &DamageReport, identity: &Identity) -> Vec<KeyRange> {
+    // A reader can detect a missing log or index, but not a missing entry.
+    let mut ranges = vec![change_log_rows(), key_index_rows()];
     for (partition, treatment) in &report.damaged {
-        treatment.record(*partition, &rounds, identity.store_boot, &mut batch);
         // The refill covers these objects. If all owners are refilled, healing them would block the other refills.
         if let (SalvageAction::Refill, Some(ring)) = (treatment, identity.ring()) {
             let (first, last) = ring.partitions.range_of(*partition);
-            copy.drop_range(Keyspace::Meta, &quarantine_rows(&StoreKey::range(first, last)))?;
+            ranges.push(quarantine_rows(&StoreKey::range(first, last)));
         }
     }
-    if report.count(SalvageAction::AcceptLoss) > 0 {
-        batch.append(owner::renew(copy, identity)?);
+    ranges
+}
+
+/// The batch that records each damaged partition's `SalvageAction`.
+fn loss_record(
+    store: &dyn Store,
+    report: &DamageReport,
+    identity: &Identity,
+) -> Result<Batch, StoreError> {
+    let mut rounds = Rounds::default();
+    rounds.load(|_| true, store)?;
+    let mut batch = Batch::new();
+    for (partition, treatment) in &report.damaged {
+        treatment.record(*partition, &rounds, identity.store_boot, &mut batch);
     }
-    copy.write(&[batch])?;
-    copy.sync()
+    if report.count(SalvageAction::AcceptLoss) > 0 {
+        batch.append(owner::renew(store, identity)?);
+    }
+    Ok(batch)
 }
 
 #[cfg(test)]

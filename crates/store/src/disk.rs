@@ -10,6 +10,7 @@ mod real;
 mod simulated;
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 pub(crate) use self::gate::is_repairing;
@@ -18,6 +19,9 @@ pub use self::read_mode::{with_priority, with_progress};
 pub(crate) use self::real::{RealDisk, thread_sync_time};
 #[cfg(test)]
 pub(crate) use self::simulated::{Fault, SimulatedDisk};
+
+/// If reading a whole file fails, it is read in chunks of this size to recover as much as possible.
+const SECTOR_BYTES: usize = 512;
 
 /// A flat directory of files. Syncing one file does not sync the others.
 pub(crate) trait Disk: Send + Sync {
@@ -70,4 +74,25 @@ pub(crate) trait WriteFile: Send + Sync {
     /// Makes the file's contents and length durable. After an error, data written since the last sync may be
     /// lost, even if it is still readable and later syncs succeed.
     fn sync(&self) -> io::Result<()>;
+}
+
+/// Returns a file's contents and its unreadable ranges. Those ranges are zero-filled, so they match no
+/// checksum.
+pub(crate) fn read_all(file: &dyn ReadFile) -> io::Result<(Vec<u8>, Vec<Range<usize>>)> {
+    let mut bytes = vec![0; file.length()? as usize];
+    let is_readable = |result: io::Result<()>| match result {
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(false),
+        result => result.map(|()| true),
+    };
+    let mut unreadable = Vec::new();
+    if !is_readable(file.read_at(&mut bytes, 0))? {
+        for (number, chunk) in bytes.chunks_mut(SECTOR_BYTES).enumerate() {
+            let offset = number * SECTOR_BYTES;
+            if !is_readable(file.read_at(chunk, offset as u64))? {
+                chunk.fill(0);
+                unreadable.push(offset..offset + chunk.len());
+            }
+        }
+    }
+    Ok((bytes, unreadable))
 }

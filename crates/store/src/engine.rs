@@ -15,6 +15,8 @@
 //! An entry becomes visible only once it is durable, so a table never contains data that the log could lose.
 
 mod cleaner;
+mod excision;
+mod garbage;
 mod maintenance;
 mod read;
 mod recovery;
@@ -30,15 +32,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use rustix::io::Errno;
-use stator_core::protocol::store::{Batch, StoreError, StoreStats};
+use stator_core::protocol::store::{Batch, EngineStats, StoreError, StoreStats};
 
 use self::cleaner::SLOWDOWN_PERCENT;
+pub(crate) use self::excision::KeySet;
 use self::maintenance::Maintenance;
 pub(crate) use self::read::Lookup;
+pub(crate) use self::recovery::RecoveryReport;
 pub(crate) use self::verify::VerifyCursor;
 use crate::disk::Disk;
 use crate::index::{Entries, Entry, Levels, Memtable, index_key};
-use crate::log::{Change, Gap, Log, LogWriter};
+use crate::log::{Change, Gap, Log, LogWriter, frame_bytes};
 use crate::poison::Poison;
 use crate::{file_system, limits};
 
@@ -70,8 +74,7 @@ pub(crate) struct Sizes {
 impl Sizes {
     /// The factor by which a store with these tables has outgrown the sizes.
     fn growth(&self, tables: &Levels) -> u64 {
-        let bytes: u64 = tables.tables().map(|table| table.bytes).sum();
-        (bytes / (MAX_GROWTH * self.first_level)).clamp(1, MAX_GROWTH)
+        (tables.bytes() / (MAX_GROWTH * self.first_level)).clamp(1, MAX_GROWTH)
     }
 
     const fn grown(self, growth: u64) -> Self {
@@ -110,6 +113,10 @@ pub(crate) struct Engine {
     backlog_percent: AtomicU64,
     /// The bytes committed since the cleaner began its current segment, and while it worked on the previous one.
     recent_bytes: [AtomicU64; 2],
+    /// An estimate of the bytes that the deletions in the active memtable will free.
+    unflushed_dead_bytes: AtomicU64,
+    /// The counters, and the figures that need the maintenance lock.
+    stats: Mutex<EngineStats>,
     /// False until the first commit, which may use the log's headroom.
     has_committed: AtomicBool,
     poison: Poison,
@@ -189,6 +196,11 @@ impl Engine {
         self.has_committed.fetch_or(is_written, Ordering::Relaxed);
         let bytes: usize = batches.iter().map(Batch::bytes).sum();
         self.recent_bytes[0].fetch_add(bytes as u64, Ordering::Relaxed);
+        let freed_bytes = batches.iter().map(|batch| batch.freed_bytes).sum();
+        self.unflushed_dead_bytes.fetch_add(freed_bytes, Ordering::Relaxed);
+        if is_written {
+            self.stats.lock().written.commits += frame_bytes(&changes);
+        }
         Ok(is_written)
     }
 
@@ -232,15 +244,18 @@ impl Engine {
         Ok(true)
     }
 
-    /// Seals the active memtable unless it is empty.
-    pub(crate) fn seal(&self) {
-        let Ok(writer) = self.writer() else { return };
-        if !self.view().active.is_empty() {
+    /// Seals the active memtable, and returns `true`, unless it is empty.
+    pub(crate) fn seal(&self) -> bool {
+        let Ok(writer) = self.writer() else { return false };
+        let has_entries = !self.view().active.is_empty();
+        if has_entries {
             self.seal_active(&writer);
         }
+        has_entries
     }
 
     fn seal_active(&self, writer: &LogWriter) {
+        self.unflushed_dead_bytes.store(0, Ordering::Relaxed);
         self.update_view(|view| View {
             active: Memtable::new(view.active.number + 1, writer.segment()),
             sealed: view.memtables().cloned().collect(),
@@ -327,9 +342,13 @@ impl Engine {
         self.log.prepare().map_err(|error| self.handle_io_error("the log", &error))
     }
 
-    /// The size of all tables.
-    pub(crate) fn index_bytes(&self) -> u64 {
-        self.view().tables.tables().map(|table| table.bytes).sum()
+    /// Sets whether freed segments go back to the file system instead of becoming spares.
+    pub(crate) fn set_disk_low(&self, is_low: bool) {
+        self.log.set_disk_low(is_low);
+    }
+
+    pub(crate) fn record_stall(&self, time: Duration) {
+        self.stats.lock().stall_time += time;
     }
 
     pub(crate) fn stats(&self) -> StoreStats {
@@ -346,7 +365,14 @@ impl Engine {
         let maintenance_bytes = view.memtables().count() as u64 * sizes.memtable
             + view.tables.max_merge_bytes(sizes.first_level)
             + 2 * self.log.largest_segment_bytes();
+        let mut engine = *self.stats.lock();
+        for (number, tables) in view.tables.levels().enumerate() {
+            let level = &mut engine.levels[number.min(engine.levels.len() - 1)];
+            level.tables += tables.len() as u64;
+            level.bytes += tables.iter().map(|table| table.bytes).sum::<u64>();
+        }
         StoreStats {
+            engine,
             disk_bytes,
             approximate_objects: objects,
             compaction_bytes: maintenance_bytes,

@@ -38,10 +38,19 @@ pub fn entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
     retry(|| fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>())
 }
 
+/// Creates a directory and its missing parents, so that they survive a power failure.
 pub fn create_dir_all(path: &Path) -> io::Result<()> {
+    let path = std::path::absolute(path)?;
+    let missing_count = path.ancestors().take_while(|dir| !exists(dir)).count();
     // If its `stat` of an existing directory is interrupted, `std` mistakes the directory for a file.
-    let is_dir = || metadata(path).is_ok_and(|metadata| metadata.is_dir());
-    retry(|| fs::create_dir_all(path)).or_else(|error| if is_dir() { Ok(()) } else { Err(error) })
+    let is_dir = || metadata(&path).is_ok_and(|metadata| metadata.is_dir());
+    retry(|| fs::create_dir_all(&path))
+        .or_else(|error| if is_dir() { Ok(()) } else { Err(error) })?;
+    path.ancestors().skip(1).take(missing_count).try_for_each(|parent| match File::open(parent) {
+        // A user may write to a directory without being allowed to read it.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        parent => parent?.sync_all(),
+    })
 }
 
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {

@@ -22,11 +22,12 @@ use std::io;
 use bytes::Bytes;
 use stator_core::protocol::store::{Keyspace, RowSummary};
 
-pub(crate) use self::levels::Levels;
+pub(crate) use self::levels::{Levels, MergeJob};
 pub(crate) use self::memtable::Memtable;
 pub(crate) use self::merge::MergeIter;
 pub(crate) use self::table::{
     Table, TableFormat, TableWriter, name as table_name, number as table_number,
+    rebuild as rebuild_table,
 };
 use crate::keyspaces;
 use crate::log::Location;

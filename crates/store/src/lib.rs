@@ -37,11 +37,11 @@ mod salvage;
 pub use directory::{OpenError, retry_while_busy};
 pub use disk::{with_priority, with_progress};
 pub use log::Gap;
-pub use log_store::LogStore;
+pub use log_store::{Excision, LogStore};
 pub use lsm::TornTail;
 pub use memory::{MemoryDisk, MemorySnapshot, MemoryStore};
 pub use migration::{check_room_to_convert, convert, needs_conversion};
 pub use on_disk::{
     DiskSettings, OpenedStore, clear_suspect, exists_in, open_on_disk, release_spare,
 };
-pub use salvage::{copy_range, copy_readable, find_damage, is_readable};
+pub use salvage::{copy_range, copy_readable, find_damage, has_readable_keys, is_readable};

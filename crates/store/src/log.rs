@@ -36,9 +36,18 @@ use self::replay::{Apply, LoadedFrame, Replay};
 pub(crate) use self::segments::name as segment_name;
 use self::segments::{Segment, Segments};
 use crate::disk::Disk;
+use crate::file_system;
 
 /// Sequential reads take about this many bytes at a time.
 const CHUNK_BYTES: u64 = 1 << 20;
+
+/// A segment is extended for its last frame if more than this fraction would otherwise stay unused.
+const MAX_UNUSED_DIVISOR: u64 = 32;
+
+/// The size of the frame that holds these changes.
+pub(crate) fn frame_bytes(changes: &[Change]) -> u64 {
+    if changes.is_empty() { 0 } else { format::frame_len(changes) as u64 }
+}
 
 /// The location of a record in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -278,6 +287,11 @@ impl Log {
         self.segments.largest_size()
     }
 
+    /// Sets whether only the necessary spare segments are kept.
+    pub(crate) fn set_disk_low(&self, is_low: bool) {
+        self.segments.set_disk_low(is_low);
+    }
+
     /// Whether [`Self::prepare`] has something to do.
     pub(crate) fn needs_spares(&self) -> bool {
         self.segments.needs_spares()
@@ -297,6 +311,14 @@ impl LogWriter {
     /// Reserves space for `changes` plus `headroom` bytes. Can be retried if the disk is full.
     pub(crate) fn reserve(&mut self, changes: &[Change], headroom: u64) -> io::Result<()> {
         let length = format::frame_len(changes) as u64;
+        let rest = self.segment.capacity - self.offset;
+        if self.offset > 0 && length > rest && rest > self.segment.capacity / MAX_UNUSED_DIVISOR {
+            match self.log.segments.extend(&mut self.segment, self.offset + length) {
+                // A spare segment needs no new space.
+                Err(error) if file_system::is_full(&error) => {}
+                result => result?,
+            }
+        }
         if self.offset > 0 && self.offset + length > self.segment.capacity {
             self.log.segments.on_segment_full(self.next_frame - self.first_frame, self.offset);
             (self.segment, self.offset, self.first_frame) =

@@ -5,7 +5,7 @@
 //! store/lock      held while the store is open
 //! store/suspect   present if the store must be checked before use; holds the reason
 //! store/scrub     how far the files have been verified
-//! store/data/     N.log, N.table, N.state, log-end
+//! store/data/     N.log, N.table, N.state, N.copy, log-end
 //! ```
 //!
 //! | thread | does |
@@ -14,6 +14,7 @@
 //! | `stator-log` | prepares the log's next segments |
 //! | `stator-index` | flushes, merges and cleans |
 
+mod excision;
 mod threads;
 
 use std::fmt;
@@ -29,15 +30,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
+use stator_core::protocol::effect::DiskLevel;
 use stator_core::protocol::store::{
     Batch, FilteredPage, KeyRange, Keyspace, ReadStore, ScanItem, SizedKey, Store, StoreError,
     StoreStats, Summarized, ValueFilter, VerifyStep,
 };
 
+pub use self::excision::Excision;
 use self::threads::Threads;
 use crate::directory::{OpenError, lock, replace_durably, suspect, write_durably};
 use crate::disk::{self, Disk, RealDisk};
-use crate::engine::{Engine, Sizes, VerifyCursor};
+use crate::engine::{Engine, RecoveryReport, Sizes, VerifyCursor};
 use crate::salvage::next_key;
 use crate::{DiskSettings, TornTail, file_system, limits, record};
 
@@ -78,6 +81,7 @@ pub struct LogStore {
     /// The time that the last write spent in syncs.
     last_sync_micros: AtomicU64,
     torn_tail: Option<TornTail>,
+    pub(crate) is_segment_missing: bool,
     /// The batches that the last write committed before it ran out of space.
     committed_prefix: Mutex<Vec<Batch>>,
     /// Loaded by the first verification.
@@ -113,24 +117,18 @@ impl LogStore {
         let io_error = |error| OpenError::from_io(dir, error);
         file_system::create_dir_all(dir).map_err(io_error)?;
         let lock = lock(dir)?;
-        let is_packed = ensure_version_file(dir)?;
-        let disk = RealDisk::open(dir.join("data"), max_open_files()).map_err(io_error)?;
-        let new_id = RandomState::new().build_hasher().finish();
-        let result = Engine::open(Arc::new(disk), sizes, new_id);
-        let (engine, recovery) = result.map_err(|error| OpenError::from_engine_io(dir, error))?;
+        let (engine, recovery) = open_engine(dir, sizes)?;
+        let is_segment_missing = recovery.missing_segment.is_some();
         // A running node copes with damaged objects and hints, but not with the loss of its own records.
         let lost_value = recovery.damaged.iter().find(|value| value.keyspace == Keyspace::Meta);
         let loss_reason =
             lost_value.map(|value| record::corrupt(value.keyspace, &value.key).to_string());
-        if let Some(reason) =
-            recovery.missing_segment.map(|name| format!("{name} is missing")).or(loss_reason)
-        {
+        let missing_file = recovery.missing_segment.map(|name| format!("{name} is missing"));
+        let damaged_table = recovery.damaged_table.map(|name| format!("{name} is damaged"));
+        if let Some(reason) = missing_file.or(loss_reason).or(damaged_table) {
             suspect::set(dir, &reason).map_err(io_error)?;
         }
         engine.set_keep_deletions(keeps_deletions);
-        if is_packed {
-            engine.upgrade_format();
-        }
         let engine = Arc::new(engine);
         let threads = Threads::start(&engine, dir).map_err(io_error)?;
         let torn_tail = recovery.torn_bytes.map(|bytes| TornTail { bytes });
@@ -143,6 +141,7 @@ impl LogStore {
             syncs,
             last_sync_micros,
             torn_tail,
+            is_segment_missing,
             committed_prefix,
             verify_cursor: Mutex::default(),
             _lock: lock,
@@ -184,10 +183,12 @@ impl LogStore {
         let mut count = if batches.starts_with(&prefix) { prefix.len() } else { 0 };
         for group in limits::group_batches(&batches[count..], MAX_COMMIT_BYTES) {
             let bytes = || group.iter().map(Batch::bytes).sum();
-            self.engine.write_delay(bytes).into_iter().for_each(std::thread::sleep);
+            if let Some(delay) = self.engine.write_delay(bytes) {
+                std::thread::sleep(delay);
+                self.engine.record_stall(delay);
+            }
             self.write_with(|engine| engine.commit(group))
                 .inspect_err(|_| *lock_prefix() = batches[..count].to_vec())?;
-            self.threads.record_batches(group);
             count += group.len();
         }
         Ok(())
@@ -197,6 +198,20 @@ impl LogStore {
     fn record_damage<T>(&self, outcome: Result<T, StoreError>) -> Result<T, StoreError> {
         outcome.inspect_err(|error| suspect::set_if_damaged(&self.dir, error))
     }
+}
+
+/// Opens the engine of a locked directory.
+fn open_engine(dir: &Path, sizes: Sizes) -> Result<(Engine, RecoveryReport), OpenError> {
+    let is_packed = ensure_version_file(dir)?;
+    let disk = RealDisk::open(dir.join("data"), max_open_files())
+        .map_err(|error| OpenError::from_io(dir, error))?;
+    let new_id = RandomState::new().build_hasher().finish();
+    let result = Engine::open(Arc::new(disk), sizes, new_id);
+    let (engine, recovery) = result.map_err(|error| OpenError::from_engine_io(dir, error))?;
+    if is_packed {
+        engine.upgrade_format();
+    }
+    Ok((engine, recovery))
 }
 
 /// Checks the version file, or creates it in a new directory. It is written first, so that no other engine
@@ -301,7 +316,8 @@ impl Store for LogStore {
             let Some(last) = keys.last() else { return Ok(()) };
             range.from = next_key(&last.key);
             let mut batch = Batch::new();
-            for SizedKey { key, .. } in keys {
+            for SizedKey { key, bytes } in keys {
+                batch.freed_bytes += bytes;
                 batch.delete(keyspace, key);
             }
             self.write(&[batch])?;
@@ -320,8 +336,9 @@ impl Store for LogStore {
         Duration::from_micros(self.last_sync_micros.load(Ordering::Relaxed))
     }
 
-    fn reclaim(&self) {
-        self.threads.reclaim();
+    fn set_disk_level(&self, level: DiskLevel) {
+        self.engine.set_disk_low(level >= DiskLevel::Low);
+        self.threads.set_disk_level(level);
     }
 
     fn upgrade_format(&self) -> Result<(), StoreError> {

@@ -31,6 +31,8 @@ pub struct OpenedStore {
     pub gap: Option<Gap>,
     /// Whether the store is read-only, because [`crate::convert`] has not finished.
     pub needs_conversion: bool,
+    /// Whether a whole file of values is missing.
+    pub is_segment_missing: bool,
 }
 
 /// Whether `dir` contains a store of either engine.
@@ -41,6 +43,7 @@ pub fn exists_in(dir: &Path) -> bool {
 /// Opens the store in `dir`, which is created if missing.
 pub fn open_on_disk(dir: &Path, settings: &DiskSettings) -> Result<OpenedStore, OpenError> {
     let needs_conversion = needs_conversion(dir)?;
+    let mut is_segment_missing = false;
     let (gap, torn_tail, store): (_, _, Arc<dyn Store>) = if needs_conversion {
         let layers = Layers::open(dir)?;
         let new = layers.new.as_ref();
@@ -48,10 +51,11 @@ pub fn open_on_disk(dir: &Path, settings: &DiskSettings) -> Result<OpenedStore, 
         (new.and_then(|new| new.engine.gap()), torn_tail, Arc::new(layers))
     } else {
         let store = LogStore::open_with_settings(dir, settings)?;
+        is_segment_missing = store.is_segment_missing;
         (store.engine.gap(), store.torn_tail(), Arc::new(store))
     };
     let suspect_reason = suspect::get(dir).map_err(|error| OpenError::from_io(dir, error))?;
-    Ok(OpenedStore { store, torn_tail, suspect_reason, gap, needs_conversion })
+    Ok(OpenedStore { store, torn_tail, suspect_reason, gap, needs_conversion, is_segment_missing })
 }
 
 /// Releases about `bytes` of the space that the closed store in `dir` has preallocated, and returns the

@@ -14,6 +14,7 @@ use crate::record;
 
 /// The number of entries per scan.
 const PAGE_SIZE: usize = 64;
+const KEYS_PER_PAGE: usize = 4096;
 /// A batch is written once it reaches this size.
 const MAX_BATCH_BYTES: usize = 4 << 20;
 
@@ -24,6 +25,23 @@ pub fn is_readable(
     range: &KeyRange,
 ) -> Result<bool, StoreError> {
     Ok(find_damage(store, keyspace, range)? == Damage::None)
+}
+
+/// Whether all keys of `range` are readable. Reads no large values.
+pub fn has_readable_keys(
+    store: &dyn ReadStore,
+    keyspace: Keyspace,
+    range: &KeyRange,
+) -> Result<bool, StoreError> {
+    let mut range = range.clone();
+    loop {
+        match store.scan_keys(keyspace, &range, KEYS_PER_PAGE) {
+            Ok((ref keys, true)) if let Some(last) = keys.last() => range = range.after(&last.key),
+            Ok(_) => return Ok(true),
+            Err(StoreError::Damaged(_)) => return Ok(false),
+            Err(error) => return Err(error),
+        }
+    }
 }
 
 /// Reads all of `range`, and classifies any damage.

@@ -17,6 +17,7 @@ use bytes::Bytes;
 pub use self::batch::{Batch, WriteOp};
 pub use self::summary::{Due, RowSummary};
 pub use self::warmup::Warmup;
+use super::effect::DiskLevel;
 
 /// The separate key spaces of a store. Each is ordered by key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -171,6 +172,40 @@ pub struct StoreStats {
     pub syncs: u64,
     /// Free disk space that the engine may need for compaction, in bytes.
     pub compaction_bytes: u64,
+    pub engine: EngineStats,
+}
+
+/// The inner state of the disk engine. Counters begin when the store is opened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EngineStats {
+    /// The last one includes all deeper levels.
+    pub levels: [LevelStats; 7],
+    /// The bytes of replaced and deleted values in the log.
+    pub dead_log_bytes: u64,
+    /// An estimate of the same for the tables.
+    pub dead_table_bytes: u64,
+    /// The live bytes of the log that still have the previous format.
+    pub unconverted_bytes: u64,
+    pub written: WrittenBytes,
+    /// How long writes have waited for maintenance.
+    pub stall_time: Duration,
+    /// The tables that were written again, because their directories were damaged.
+    pub repaired_tables: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LevelStats {
+    pub tables: u64,
+    pub bytes: u64,
+}
+
+/// The bytes that the engine has written, by cause.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WrittenBytes {
+    pub commits: u64,
+    pub flushes: u64,
+    pub merges: u64,
+    pub cleaning: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -352,9 +387,8 @@ pub trait Store: ReadStore + Send + Sync {
         Duration::ZERO
     }
 
-    /// Starts reclaiming the space of deleted and replaced values in the background. Called periodically
-    /// while the disk is nearly full.
-    fn reclaim(&self) {}
+    /// Reports how full the disk is. The fuller it is, the more an engine may rewrite to free some space.
+    fn set_disk_level(&self, _level: DiskLevel) {}
 
     /// Starts to write the engine's newest format, which earlier releases can't open, and converts the existing data in
     /// the background (safety rule 29).

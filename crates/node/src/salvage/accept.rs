@@ -17,7 +17,7 @@ use crate::owner::open_claimed;
 /// The outcome of [`accept_loss`].
 #[derive(Debug)]
 pub struct AcceptedLoss {
-    /// The damaged store's new path, if it was replaced by a copy of its readable part.
+    /// Where the damaged files were set aside, if any were.
     pub quarantine_path: Option<PathBuf>,
     /// The names of the objects known to be lost, which now read as absent.
     pub dropped: Vec<String>,

@@ -215,7 +215,8 @@ fn sole_owner_drops_damaged_collection_whole() {
     fixture.damage("objects", DENSE_PARTITION);
     ring.table[DENSE_PARTITION.index()] = vec![ME];
     let ownership = Ownership { me: ME, ring: &ring, previous: None };
-    scan_partitions(&*fixture.open().store, ownership, Damage::None, &mut report).expect("scanned");
+    scan_partitions(&*fixture.open().store, ownership, Damage::None, Method::InPlace, &mut report)
+        .expect("scanned");
     assert_eq!(report.count(SalvageAction::AcceptLoss), 1);
     let member = token_key(DENSE_PARTITION, PER_PARTITION / 4);
     assert!(!report.partial.iter().any(|range| range.contains(&member)));
@@ -238,15 +239,17 @@ fn damaged_partition_keeps_readable_rows_and_is_marked() {
         [DAMAGED_PARTITION.get()],
         "nor is its round known"
     );
-    let quarantined_count =
-        fixture.dir_entries().into_iter().filter(|name| name.starts_with("store.")).count();
-    assert_eq!(
-        quarantined_count,
-        1,
-        "the damaged store is still there: {:?}",
-        fixture.dir_entries()
-    );
+    let entries = fixture.dir_entries();
+    assert!(!entries.iter().any(|name| name.starts_with("store.")), "it was copied: {entries:?}");
+    let aside =
+        entries.iter().find(|name| name.starts_with("damaged-")).expect("files are set aside");
+    let neighbour = value("objects", DAMAGED_PARTITION, PER_PARTITION / 2 + 1);
+    let has_neighbour = |path: &PathBuf| {
+        fs::read(path).expect("readable").windows(neighbour.len()).any(|window| window == neighbour)
+    };
+    assert!(walk_files(&fixture.root.path().join(aside)).iter().any(has_neighbour));
     drop(store);
+    assert_eq!(fixture.open().suspect_reason, None);
     assert_eq!(
         all_keys(&*fixture.open().store, Keyspace::Objects).len() as u64,
         kept_count,
@@ -397,7 +400,8 @@ fn damaged_hint_spares_others_with_its_token() {
     let (opened, copy, mut report) = (open("store"), open("copy").store, DamageReport::default());
     assert_eq!(opened.suspect_reason, None);
     let ownership = Ownership { me: ME, ring: &ring(), previous: None };
-    scan_partitions(&*opened.store, ownership, Damage::None, &mut report).expect("scanned");
+    scan_partitions(&*opened.store, ownership, Damage::None, Method::InPlace, &mut report)
+        .expect("scanned");
     copy_ranges(&*opened.store, &*copy, &report).expect("copied");
     assert_eq!(all_keys(&*copy, Keyspace::Hints).len(), 2);
 }

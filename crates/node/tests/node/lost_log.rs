@@ -64,7 +64,7 @@ async fn flush_index(data_dir: &Path) {
     let store =
         open_on_disk(&data_dir.join("store"), &DiskSettings::default()).expect("opens").store;
     store.upgrade_format().expect("writable");
-    store.reclaim();
+    store.set_disk_level(stator_core::protocol::effect::DiskLevel::Reserve);
     // Writing a table replaces the state file.
     wait_until("a table is written", async || {
         old_states.iter().all(|path| !path.exists()).then_some(())

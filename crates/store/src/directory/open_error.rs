@@ -63,6 +63,17 @@ pub enum OpenError {
         /// The error of the write.
         source: StoreError,
     },
+    /// The unreadable parts could not be dropped.
+    #[error(
+        "the repair of the store in {dir} has stopped: {source}; check the disk and its free space, and start again",
+        dir = dir.display()
+    )]
+    Repair {
+        /// The store's directory.
+        dir: PathBuf,
+        /// The error of the step.
+        source: StoreError,
+    },
     /// The path, or a part of it, is a file.
     #[error("{dir} is not a directory: choose a directory, or a path that does not exist yet", dir = dir.display())]
     NotADirectory {
@@ -92,7 +103,7 @@ pub enum OpenError {
         detail: String,
     },
     /// Any other I/O error.
-    #[error("the store in {dir} did not open: {source}", dir = dir.display())]
+    #[error("the store in {dir} did not open: {source}; check the disk, and start again", dir = dir.display())]
     Io {
         /// The store's directory.
         dir: PathBuf,
@@ -124,6 +135,9 @@ impl OpenError {
         match error {
             fjall::Error::Locked => Self::InUse { dir: dir.to_path_buf() },
             fjall::Error::Io(source) | fjall::Error::Storage(fjall::LsmError::Io(source)) => {
+                if Errno::from_io_error(&source) == Some(Errno::IO) {
+                    return Self::damaged(dir, format!("the disk failed: {source}"));
+                }
                 Self::from_engine_io(dir, source)
             }
             fjall::Error::InvalidVersion(version) => {
@@ -150,16 +164,13 @@ impl OpenError {
     }
 
     /// Classifies an engine's I/O error. The engine reads only its own files, so a missing or truncated file
-    /// means damage.
+    /// means damage. A failed write or sync does not.
     pub(crate) fn from_engine_io(dir: &Path, source: io::Error) -> Self {
         match source.kind() {
             io::ErrorKind::NotFound
             | io::ErrorKind::UnexpectedEof
             | io::ErrorKind::InvalidData
             | io::ErrorKind::InvalidInput => Self::damaged(dir, source.to_string()),
-            _ if Errno::from_io_error(&source) == Some(Errno::IO) => {
-                Self::damaged(dir, format!("the disk failed: {source}"))
-            }
             _ => Self::from_io(dir, source),
         }
     }

@@ -33,10 +33,7 @@ pub(crate) struct RealDisk {
 impl RealDisk {
     /// Opens the directory, creating it if needed. At most `max_open` files are kept open for reading.
     pub(crate) fn open(path: PathBuf, max_open: usize) -> io::Result<Self> {
-        if !file_system::exists(&path) {
-            file_system::create_dir_all(&path)?;
-            path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())?;
-        }
+        file_system::create_dir_all(&path)?;
         Ok(Self { path, cache: FileCache::new(max_open) })
     }
 

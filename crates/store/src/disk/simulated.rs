@@ -53,6 +53,7 @@ struct State {
     /// The bytes freed since the fault was set, minus those that have been reused.
     freed_bytes: usize,
     largest_sync: usize,
+    written_bytes: u64,
 }
 
 /// A name and the file it now refers to, or `None` to remove the name.
@@ -86,6 +87,10 @@ impl SimulatedDisk {
     /// The size of the largest sync so far, in bytes.
     pub(crate) fn largest_sync(&self) -> usize {
         self.state().largest_sync
+    }
+
+    pub(crate) fn written_bytes(&self) -> u64 {
+        self.state().written_bytes
     }
 
     /// Makes the call with this number fail.
@@ -303,6 +308,7 @@ impl WriteFile for Writer {
             Ok(state) => (state, Ok(()), bytes),
             Err((state, error)) => (state, Err(error), &bytes[..bytes.len() / 2]),
         };
+        state.written_bytes += written.len() as u64;
         let file = &mut state.files[self.id];
         write_bytes(&mut file.visible, offset as usize, written);
         let sectors = offset as usize / SECTOR_BYTES

@@ -8,28 +8,27 @@ use std::io;
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 
+use stator_core::protocol::effect::DiskLevel;
 use stator_core::protocol::store::{ReadPriority, StoreError};
 
+use super::garbage::Garbage;
 use super::state::{SegmentUsage, State};
 use super::{Engine, View};
 use crate::disk::{read_pipelined, with_priority};
 use crate::index::index_key;
-use crate::log::{Change, Location, Position};
+use crate::log::{Change, Location, Position, frame_bytes};
 
 /// The number of values that one piece looks up.
 const VALUES_PER_PIECE: usize = 1024;
 /// Values are rewritten in batches of about this size, since each batch blocks commits.
 const BATCH_BYTES: usize = 256 * 1024;
-/// The log is cleaned once this percentage of it is known to be dead. Up to an eighth of the rest may be dead too, until a
-/// merge finds it.
-const START_PERCENT: u64 = 25;
-/// From here on, the cleaner neither rests nor waits at the gate, as long as writes go on.
-const URGENT_PERCENT: u64 = 30;
+/// Once this percentage of the log is dead, the cleaner neither rests nor waits at the gate, as long as writes go on.
+const URGENT_PERCENT: u64 = 37;
 /// Writes count as going on if this fraction of a segment was written since the cleaner began its previous segment.
 const BUSY_SEGMENT_DIVISOR: u64 = 16;
 /// From here on, writes are slowed, so that the store stays within twice its live data.
-pub(super) const SLOWDOWN_PERCENT: u64 = 33;
-/// The dead segments that don't count towards the last two thresholds, since one merge can uncover several.
+pub(super) const SLOWDOWN_PERCENT: u64 = 40;
+/// The dead segments that don't count towards the last two thresholds, since one flush can uncover several.
 const SLACK_SEGMENTS: u64 = 4;
 
 #[derive(Default)]
@@ -48,32 +47,34 @@ impl Cleaner {
         self.position.is_some()
     }
 
-    /// The percentage of the log that is dead, not counting `slack` bytes.
-    fn dead_percent(&self, state: &State, slack: u64) -> u64 {
-        let (dead, total) = self.cleanable(state).fold((0, 0), |(dead, total), (_, usage)| {
-            (dead + usage.dead_bytes(), total + usage.end)
-        });
-        dead.saturating_sub(slack) * 100 / total.max(1)
+    pub(super) fn garbage(&self, state: &State) -> Garbage {
+        self.cleanable(state).map(|(_, usage)| usage.garbage()).sum()
     }
 
     /// The percentage of the log that is dead beyond the slack.
     pub(super) fn backlog_percent(&self, state: &State, segment_bytes: u64) -> u64 {
-        self.dead_percent(state, SLACK_SEGMENTS * segment_bytes)
+        let Garbage { dead, live } = self.garbage(state);
+        dead.saturating_sub(SLACK_SEGMENTS * segment_bytes) * 100 / (dead + live).max(1)
     }
 
-    /// Picks the segment with the least live data if enough of the log is dead, or else one that needs conversion. With
-    /// `force`, any segment that is over 10% dead qualifies.
-    fn next_segment(&self, state: &State, force: bool) -> Option<u64> {
-        let dead_percent = |usage: &SegmentUsage| usage.dead_bytes() * 100 / usage.end.max(1);
+    /// The live bytes that may still have format 2.
+    pub(super) fn unconverted_bytes(&self, state: &State) -> u64 {
+        let segments =
+            self.cleanable(state).take_while(|(number, _)| Some(*number) <= state.last_unpacked);
+        segments.map(|(_, usage)| usage.garbage().live).sum()
+    }
+
+    /// Picks the segment with the least live data if cleaning is worth it, or else one that needs conversion.
+    fn next_segment(&self, state: &State, disk: DiskLevel) -> Option<u64> {
         let (emptiest, usage) =
-            self.cleanable(state).max_by_key(|(_, usage)| dead_percent(usage))?;
-        if force {
-            return (dead_percent(usage) > 10).then_some(emptiest);
-        }
-        if self.dead_percent(state, 0) >= START_PERCENT {
+            self.cleanable(state).max_by_key(|(_, usage)| usage.garbage().permille())?;
+        // With enough space it pays to wait until the whole log is worth it, since more values die meanwhile.
+        let garbage = if disk == DiskLevel::Enough { self.garbage(state) } else { usage.garbage() };
+        if garbage.is_worth_freeing(disk) {
             return Some(emptiest);
         }
-        let (oldest, _) = self.cleanable(state).next()?;
+        // A value that doesn't compress grows by its summary, so the conversion waits for space.
+        let (oldest, _) = self.cleanable(state).next().filter(|_| disk == DiskLevel::Enough)?;
         (Some(oldest) <= state.last_unpacked).then_some(oldest)
     }
 
@@ -94,7 +95,7 @@ impl Engine {
     }
 
     /// Cleans one piece of a segment, and frees the segment after the last. Returns whether there was one to clean.
-    pub(crate) fn clean(&self, force: bool) -> Result<bool, StoreError> {
+    pub(crate) fn clean(&self, disk: DiskLevel) -> Result<bool, StoreError> {
         let mut guard = self.start_step()?;
         let maintenance = &mut *guard;
         let (cleaner, state) = (&mut maintenance.cleaner, &maintenance.state);
@@ -103,7 +104,7 @@ impl Engine {
         let position = cleaner.position.take();
         let mut position = match position.filter(|at| state.segments.contains_key(&at.segment)) {
             Some(position) => position,
-            None if let Some(segment) = cleaner.next_segment(state, force) => {
+            None if let Some(segment) = cleaner.next_segment(state, disk) => {
                 values.clear();
                 let [current, previous] = &self.recent_bytes;
                 previous.store(current.swap(0, Ordering::Relaxed), Ordering::Relaxed);
@@ -113,7 +114,7 @@ impl Engine {
         };
         let end = state.segments[&position.segment].end;
         let on_error = |error| self.handle_io_error("cleaning the log", &error);
-        let is_urgent = force || self.is_cleaning_urgent();
+        let is_urgent = disk >= DiskLevel::Low || self.is_cleaning_urgent();
         if values.is_empty() {
             let frames =
                 gated(is_urgent, || self.log.read_frames(position, end)).map_err(on_error)?;
@@ -174,6 +175,9 @@ impl Engine {
         });
         let changes: Vec<Change> = values.into_iter().map(|(_, change)| change).collect();
         let is_written = self.write(&mut writer, &changes, self.sizes.headroom())?;
+        if is_written {
+            self.stats.lock().written.cleaning += frame_bytes(&changes);
+        }
         is_written.then_some(()).ok_or_else(no_space_error)
     }
 }

@@ -4,19 +4,22 @@
 //! Each step makes its result durable and then swaps the view. The next step frees the files that are no
 //! longer referenced. A failed step changes nothing.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use parking_lot::MutexGuard;
-use stator_core::protocol::store::StoreError;
+use stator_core::protocol::effect::DiskLevel;
+use stator_core::protocol::store::{EngineStats, StoreError};
 
 use super::cleaner::Cleaner;
+use super::garbage::{DroppedEntries, Garbage, Shadows};
 use super::state::State;
 use super::{Engine, MAX_L0_TABLES, MAX_SEALED_MEMTABLES, View};
-use crate::index::{Entry, Levels, MergeIter, Table, TableFormat, TableWriter, table_name};
+use crate::index::{
+    Entry, Levels, MergeIter, MergeJob, Table, TableFormat, TableWriter, table_name,
+};
 
 /// The number of entries processed between throttle points: a millisecond or two of work.
 const ENTRIES_PER_CHUNK: usize = 1024;
@@ -33,7 +36,7 @@ pub(super) struct Maintenance {
     next_table: u64,
     pub(super) cleaner: Cleaner,
     /// Inputs of finished merges. Readers that hold an older view may still use them.
-    obsolete_tables: Vec<Arc<Table>>,
+    pub(super) obsolete_tables: Vec<Arc<Table>>,
     /// Segments that nothing refers to.
     unused_segments: Vec<u64>,
     /// The oldest state file that may still exist, if that is known.
@@ -64,14 +67,13 @@ const fn is_chunk_end(index: usize) -> bool {
 }
 
 impl Engine {
-    /// Runs one flush, one merge and one piece of cleaning. Returns whether any of them did work. With `force`,
-    /// repeated calls eventually free all reclaimable space.
-    pub(crate) fn maintain(&self, force: bool) -> Result<bool, StoreError> {
+    /// Runs one flush, one merge and one piece of cleaning. Returns whether any of them did work.
+    pub(crate) fn maintain(&self, disk: DiskLevel) -> Result<bool, StoreError> {
         // A merge takes much longer than a piece, so the two take turns by the segment.
         let may_merge = || self.has_merge_backlog() || !self.lock_maintenance().cleaner.is_active();
-        let merge = || if may_merge() { self.merge(force) } else { Ok(false) };
+        let merge = || if may_merge() { self.merge(disk) } else { Ok(false) };
         let steps: [&dyn Fn() -> Result<bool, StoreError>; 3] =
-            [&|| self.flush(), &merge, &|| self.clean(force)];
+            [&|| self.flush(), &merge, &|| self.clean(disk)];
         let (mut made_progress, mut no_space_error) = (false, None);
         for step in steps {
             match step() {
@@ -81,17 +83,29 @@ impl Engine {
                 result => return result,
             }
         }
-        no_space_error.filter(|_| !made_progress).map_or(Ok(made_progress), Err)
+        match no_space_error {
+            _ if made_progress => Ok(true),
+            Some(error) => Err(error),
+            None => Ok(self.seal_deletions(disk)),
+        }
+    }
+
+    /// Seals the memtable if its deletions are worth a flush, since they free nothing before it.
+    fn seal_deletions(&self, disk: DiskLevel) -> bool {
+        let dead = self.unflushed_dead_bytes.load(Ordering::Relaxed);
+        // Each flush brings the next merge into level 1 nearer.
+        let garbage = Garbage { dead, live: self.sizes.first_level };
+        garbage.is_worth_freeing(disk) && self.seal()
     }
 
     /// Like [`Self::maintain`], but postpones cleaning if it can wait, since it would take half of the disk.
-    pub(crate) fn maintain_beside_repairs(&self) -> Result<bool, StoreError> {
-        if self.is_cleaning_urgent() {
-            return self.maintain(false);
+    pub(crate) fn maintain_beside_repairs(&self, disk: DiskLevel) -> Result<bool, StoreError> {
+        if disk >= DiskLevel::Low || self.is_cleaning_urgent() {
+            return self.maintain(disk);
         }
-        match self.flush().and_then(|has_flushed| Ok(has_flushed | self.merge(false)?)) {
+        match self.flush().and_then(|has_flushed| Ok(has_flushed | self.merge(disk)?)) {
             // The disk is full, and the cleaner may free some space.
-            Err(_) if self.health().is_ok() => self.maintain(false),
+            Err(_) if self.health().is_ok() => self.maintain(disk),
             result => result,
         }
     }
@@ -111,7 +125,14 @@ impl Engine {
     pub(super) fn update_pressure(&self, maintenance: &Maintenance) {
         let percent = maintenance.cleaner.backlog_percent(&maintenance.state, self.sizes.segment);
         self.backlog_percent.store(percent, Ordering::Relaxed);
-        self.growth.store(self.sizes.growth(&self.view().tables), Ordering::Relaxed);
+        let tables = &self.view().tables;
+        self.growth.store(self.sizes.growth(tables), Ordering::Relaxed);
+        let Maintenance { cleaner, state, .. } = maintenance;
+        let dead_log_bytes = cleaner.garbage(state).dead;
+        let dead_table_bytes = Garbage::of_tables(state, tables).dead;
+        let unconverted_bytes = cleaner.unconverted_bytes(state);
+        let mut stats = self.stats.lock();
+        *stats = EngineStats { dead_log_bytes, dead_table_bytes, unconverted_bytes, ..*stats };
     }
 
     /// Takes the maintenance lock. The set of tables can't change while it is held.
@@ -123,8 +144,10 @@ impl Engine {
     pub(super) fn start_step(&self) -> Result<MutexGuard<'_, Maintenance>, StoreError> {
         self.poison.check()?;
         let mut maintenance = self.lock_maintenance();
-        let last_unpacked = &mut maintenance.state.last_unpacked;
-        *last_unpacked = last_unpacked.or(self.last_unpacked.get().copied());
+        if maintenance.state.last_unpacked.is_none() && self.packs() {
+            maintenance.state.last_unpacked = self.last_unpacked.get().copied();
+            self.update_pressure(&maintenance);
+        }
         let result = self.free_unused(&mut maintenance);
         result.map_err(|error| self.handle_io_error("freeing space", &error))?;
         Ok(maintenance)
@@ -160,10 +183,13 @@ impl Engine {
         let mut state = maintenance.state.clone();
         assert!(state.replay_from <= view.active.first_segment, "the replay never moves back");
         state.replay_from = view.active.first_segment;
+        let mut shadows = Shadows::new(&view.tables);
         let mut flush = || {
             let sources = view.sealed.iter().map(|memtable| memtable.entries(Bytes::new()));
-            let entries = MergeIter::new(sources.collect(), drop)?.inspect(|entry| {
-                if let Ok((_, Entry::Location(location, _))) = entry {
+            let entries = MergeIter::new(sources.collect(), drop)?.inspect(|item| {
+                let Ok((key, entry)) = item else { return };
+                shadows.add(key, entry);
+                if let Some(location) = entry.location() {
                     state.segments.entry(location.segment).or_default().live +=
                         u64::from(location.length);
                 }
@@ -171,6 +197,8 @@ impl Engine {
             self.write_tables(maintenance, 0, entries, &[])
         };
         let tables = flush().map_err(|error| self.handle_io_error("a table", &error))?;
+        shadows.record(&mut state);
+        self.stats.lock().written.flushes += tables.iter().map(|table| table.bytes).sum::<u64>();
         for (segment, end) in view.sealed.iter().flat_map(|memtable| memtable.segment_ends()) {
             let usage = state.segments.entry(segment).or_default();
             usage.end = usage.end.max(end);
@@ -184,40 +212,54 @@ impl Engine {
         Ok(true)
     }
 
-    /// Merges some tables into the next level. Returns whether there was anything to merge. With `force`,
-    /// merging continues until no table holds overwritten or deleted entries.
-    pub(crate) fn merge(&self, force: bool) -> Result<bool, StoreError> {
+    /// Runs one merge. Returns whether there was anything to merge.
+    pub(crate) fn merge(&self, disk: DiskLevel) -> Result<bool, StoreError> {
         let mut maintenance = self.start_step()?;
-        let Some(job) = self.view().tables.next_merge(self.grown_sizes().first_level, force) else {
-            return Ok(false);
-        };
-        let mut dead_bytes = BTreeMap::<u64, u64>::new();
+        let tables = self.view().tables.clone();
+        if let Some(job) = tables.rewrites(Table::is_directory_damaged).next() {
+            self.run_merge(&mut maintenance, &job)?;
+            self.stats.lock().repaired_tables += 1;
+            return Ok(true);
+        }
+        let garbage = Garbage::of_tables(&maintenance.state, &tables);
+        // A small index would otherwise be rewritten all the time.
+        let is_negligible = disk == DiskLevel::Enough && garbage.dead < self.sizes.first_level / 2;
+        let may_merge_early = garbage.is_worth_freeing(disk) && !is_negligible;
+        let job = tables
+            .next_merge(self.grown_sizes().first_level, self.sizes.table)
+            .or_else(|| may_merge_early.then(|| tables.early_merge())?);
+        let Some(job) = job else { return Ok(false) };
+        self.run_merge(&mut maintenance, &job).map(|()| true)
+    }
+
+    pub(super) fn run_merge(
+        &self,
+        maintenance: &mut Maintenance,
+        job: &MergeJob,
+    ) -> Result<(), StoreError> {
+        let mut dropped = DroppedEntries::default();
+        let mut deletions = 0;
         let mut merge = || {
-            let on_shadowed = |entry: Entry| {
-                if let Some(location) = entry.location() {
-                    *dead_bytes.entry(location.segment).or_default() += u64::from(location.length);
-                }
-            };
             let drops_deletions =
                 job.drops_deletions && !self.keeps_deletions.load(Ordering::Acquire);
-            let entries = MergeIter::new(job.entries(), on_shadowed)?
-                .filter(|entry| !(drops_deletions && matches!(entry, Ok((_, Entry::Deleted)))));
-            self.write_tables(&mut maintenance, job.level + 1, entries, &job.split_keys)
+            let entries =
+                MergeIter::new(job.entries(), |entry| dropped.add(&entry))?.filter(|entry| {
+                    let is_dropped = drops_deletions && matches!(entry, Ok((_, Entry::Deleted)));
+                    deletions += u64::from(is_dropped);
+                    !is_dropped
+                });
+            self.write_tables(maintenance, job.output_level, entries, &job.split_keys)
         };
         let outputs = merge().map_err(|error| self.handle_io_error("merging tables", &error))?;
+        self.stats.lock().written.merges += outputs.iter().map(|table| table.bytes).sum::<u64>();
         // Flushes may have changed the state and level 0 meanwhile.
         let mut state = maintenance.state.clone();
-        for (segment, bytes) in dead_bytes {
-            if let Some(usage) = state.segments.get_mut(&segment) {
-                // The count was read from disk and may be wrong, so assert only in debug builds.
-                debug_assert!(usage.live >= bytes, "a flush counted the values");
-                usage.live = usage.live.saturating_sub(bytes);
-            }
-        }
-        let tables = self.view().tables.with_merged(&job, outputs);
-        self.publish(&mut maintenance, state, tables, View::with_tables)?;
+        dropped.record(&mut state);
+        state.dead_entries = state.dead_entries.saturating_sub(deletions);
+        let tables = self.view().tables.with_merged(job, outputs);
+        self.publish(maintenance, state, tables, View::with_tables)?;
         maintenance.obsolete_tables.extend(job.inputs().cloned());
-        Ok(true)
+        Ok(())
     }
 
     /// Whether writes are about to stall.
@@ -233,7 +275,7 @@ impl Engine {
     }
 
     /// Writes `entries` to as many tables of `level` as needed, starting a new table at each of `split_keys`.
-    fn write_tables(
+    pub(super) fn write_tables(
         &self,
         maintenance: &mut Maintenance,
         level: usize,
@@ -308,9 +350,10 @@ impl Engine {
         build_view: impl FnOnce(&View, Levels) -> View,
     ) -> Result<(), StoreError> {
         state.levels = tables.table_numbers();
+        state.dead_entries = state.dead_entries.min(tables.max_dead_entries());
         let mut unused = Vec::new();
         state.segments.retain(|number, usage| {
-            let is_unused = *number < state.replay_from && usage.live == 0;
+            let is_unused = *number < state.replay_from && usage.garbage().live == 0;
             if is_unused {
                 unused.push(*number);
             }

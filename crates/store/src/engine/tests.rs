@@ -1,7 +1,9 @@
 //! The whole engine on a simulated disk: crashes, failed calls and full disks between any two steps.
 
+mod damage;
 mod faults;
 mod format;
+mod frugality;
 mod full_disk;
 mod space;
 
@@ -9,12 +11,13 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Buf;
+use stator_core::protocol::effect::DiskLevel::{Enough, Low, Reserve};
 use stator_core::protocol::store::{KeyRange, Keyspace, WriteOp};
 use stator_core::random::Random;
 
-use super::recovery::RecoveryReport;
 use super::*;
 use crate::disk::{Fault, RealDisk, SimulatedDisk};
+use crate::index::MergeIter;
 use crate::record;
 use crate::salvage::next_key;
 
@@ -97,14 +100,40 @@ fn contents(engine: &Engine) -> Model {
     model
 }
 
+/// Runs a merge towards a single level, whether or not that is worth it.
+fn merge_early(engine: &Engine) -> Result<bool, StoreError> {
+    let mut maintenance = engine.start_step()?;
+    let Some(job) = engine.view().tables.early_merge() else { return Ok(false) };
+    engine.run_merge(&mut maintenance, &job).map(|()| true)
+}
+
+/// Checks that no segment has more live bytes than it counts, since it is freed when the count is zero.
+fn assert_live_bytes_are_counted(engine: &Engine) {
+    let maintenance = engine.lock_maintenance();
+    let mut live = BTreeMap::<u64, u64>::new();
+    for item in MergeIter::new(engine.view().tables.entries(&[]), drop).expect("readable") {
+        if let Some(location) = item.expect("readable").1.location() {
+            *live.entry(location.segment).or_default() += u64::from(location.length);
+        }
+    }
+    // The cleaner's copies of the values in a freed segment may not be in a table yet.
+    for (number, usage) in &maintenance.state.segments {
+        assert!(
+            live.get(number).is_none_or(|bytes| *bytes <= usage.garbage().live),
+            "segment {number}"
+        );
+    }
+}
+
 /// Runs a random maintenance step. Any error other than a full disk poisons the store.
 fn random_maintenance(engine: &Engine, random: &mut Random) -> Result<(), StoreError> {
-    let force = random.below(4) == 0;
+    let disk = [Enough, Enough, Low, Reserve][random.below(4) as usize];
     match random.below(6) {
-        0 => engine.seal(),
+        0 => drop(engine.seal()),
         1 => drop(engine.flush()?),
-        2 | 3 => drop(engine.merge(force)?),
-        4 => drop(engine.clean(force)?),
+        2 | 3 if disk == Reserve => drop(merge_early(engine)?),
+        2 | 3 => drop(engine.merge(disk)?),
+        4 => drop(engine.clean(disk)?),
         _ => engine.prepare_segments()?,
     }
     Ok(())
@@ -153,6 +182,7 @@ fn crash_at_any_step_keeps_acknowledged_writes() {
         }
         let (engine, recovery) = open(&disk).expect("the disk works again");
         assert_eq!((recovery.damaged, engine.gap()), (Vec::new(), None));
+        assert_live_bytes_are_counted(&engine);
         let actual = contents(&engine);
         if actual != acknowledged {
             assert!(actual == in_flight, "after {crash} crashes, {fault:?}");
@@ -188,7 +218,7 @@ fn tables_are_synced_incrementally() {
         assert!(engine.commit(&[batch]).expect("written"));
     }
     engine.seal();
-    while engine.maintain(true).expect("done") {}
+    while engine.maintain(Reserve).expect("done") {}
     let largest_table =
         engine.view().tables.tables().map(|largest_table| largest_table.bytes).max();
     assert!(largest_table > Some(2 << 20), "{largest_table:?}");
@@ -240,7 +270,7 @@ fn maintenance_never_resurrects_old_values() {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !is_done.load(Ordering::Relaxed) {
-                engine.maintain(true).expect("done");
+                engine.maintain(Reserve).expect("done");
             }
         });
         // Callers treat a short page as the end of a scan, so only the last page may be short.
@@ -294,8 +324,8 @@ fn damaged_value_fails_only_its_key() {
     // Leave only a few live values in the first segments, including the damaged one.
     (0..40).filter(|key| key % 8 != 2).for_each(|key| put(key, 2));
     engine.seal();
-    while engine.flush().expect("flushed") || engine.merge(true).expect("merged") {}
-    while engine.clean(true).expect("cleaned") {}
+    while engine.flush().expect("flushed") || merge_early(&engine).expect("merged") {}
+    while engine.clean(Reserve).expect("cleaned") {}
     for key in 0..40 {
         let result = engine.get(Keyspace::Objects, &[key]);
         match key {
@@ -325,7 +355,7 @@ fn unreadable_sector_is_reported_as_damage() {
     disk.make_unreadable("2.log", 2_500);
     (0..40).filter(|key| key % 8 != 2).for_each(|key| put(key, 2));
     engine.seal();
-    while engine.maintain(true).expect("the other values are intact") {}
+    while engine.maintain(Reserve).expect("the other values are intact") {}
     assert_eq!(engine.get(Keyspace::Objects, &[2]), Err(record::corrupt(Keyspace::Objects, &[2])));
     assert!(engine.get(Keyspace::Objects, &[10]).is_ok());
 
@@ -335,14 +365,16 @@ fn unreadable_sector_is_reported_as_damage() {
     disk.make_unreadable(table, 0);
     put(0, 3);
     engine.seal();
-    let error = engine.maintain(true).expect_err("it can't be merged");
+    assert!(engine.flush().expect("flushed"));
+    let error =
+        (0..10).try_for_each(|_| merge_early(&engine).map(drop)).expect_err("it can't be merged");
     assert!(matches!(error, StoreError::Damaged(_)), "{error}");
     assert!(engine.health().is_err());
 }
 
 /// On a nearly full disk, merging the whole index at once would run out of space.
 #[test]
-fn reclaim_merges_incrementally() {
+fn early_merges_are_incremental() {
     let (engine, _) = open(&SimulatedDisk::new()).expect("opens");
     let write = |step: u16| {
         for first in (0..6_000_u16).step_by(100) {
@@ -356,16 +388,16 @@ fn reclaim_merges_incrementally() {
         while engine.flush().expect("flushed") {}
     };
     write(1);
-    while engine.merge(true).expect("merged") {}
+    while engine.merge(Enough).expect("merged") || merge_early(&engine).expect("merged") {}
     let tables = engine.view().tables.tables().count();
     assert!(tables > 50, "{tables} tables");
     write(100);
     let mut merges = 0;
-    while let Some(job) = engine.view().tables.next_merge(SIZES.first_level, true) {
+    while let Some(job) = engine.view().tables.early_merge() {
         // Only the first merge is large: it spreads level 0 over many tables.
         let inputs = job.inputs().count();
         assert!(merges == 0 || inputs < 15, "merge {merges} has {inputs} of {tables} tables");
-        assert!(engine.merge(true).expect("merged"));
+        assert!(merge_early(&engine).expect("merged"));
         merges += 1;
     }
     assert!(merges > 10, "{merges} merges");
@@ -399,8 +431,8 @@ fn damage_found_in_replay_survives_maintenance() {
         };
         check();
         engine.seal();
-        while engine.flush().expect("flushed") || engine.merge(true).expect("merged") {}
-        while engine.clean(true).expect("cleaned") {}
+        while engine.flush().expect("flushed") || merge_early(&engine).expect("merged") {}
+        while engine.clean(Reserve).expect("cleaned") {}
         check();
     }
 }

@@ -7,15 +7,16 @@ use bytes::Bytes;
 
 use super::{Entries, Entry, Table};
 
-/// Level 0 is merged once it has this many tables. More would slow down lookups, and fewer would rewrite
-/// level 1 more often.
-const L0_MERGE_THRESHOLD: usize = 4;
+/// Level 0 is merged once it has the minimum number of tables and half the size of level 1, which the merge rewrites. More
+/// tables than the maximum would slow down lookups.
+const MIN_L0_TABLES: u64 = 4;
+const MAX_L0_TABLES: u64 = 8;
+/// Level 0 is merged into itself while level 1 is this many times as large.
+const TINY_L0_DIVISOR: u64 = 8;
 /// How much larger each level is than the one above.
 const GROWTH_FACTOR: u64 = 10;
-/// An overwritten value stays on disk until a merge finds it. So the upper levels are merged early if they exceed these
-/// fractions of the deepest one, in the log bytes that they point at or in their own size. Merging is cheap for the former.
-const MAX_UNMERGED_LOG_DIVISOR: u64 = 8;
-const MAX_UNMERGED_TABLE_DIVISOR: u64 = 2;
+/// An early merge skips the levels that have less than this fraction of the unmerged entries.
+const EARLY_MERGE_DIVISOR: u64 = 8;
 
 type Level = Arc<[Arc<Table>]>;
 
@@ -28,7 +29,8 @@ pub(crate) struct Levels {
 
 /// The inputs of a merge: tables from one level, and the overlapping tables from the next.
 pub(crate) struct MergeJob {
-    pub(crate) level: usize,
+    level: usize,
+    pub(crate) output_level: usize,
     upper: Level,
     lower: Level,
     /// Whether deletions can be dropped, because no deeper table can hold an older entry.
@@ -39,6 +41,19 @@ pub(crate) struct MergeJob {
 }
 
 impl MergeJob {
+    /// Rewrites adjacent tables without moving them to another level.
+    fn within(level: usize, upper: Level) -> Self {
+        let lower = Level::default();
+        Self {
+            level,
+            output_level: level,
+            upper,
+            lower,
+            drops_deletions: false,
+            split_keys: Vec::new(),
+        }
+    }
+
     pub(crate) fn inputs(&self) -> impl Iterator<Item = &Arc<Table>> {
         self.upper.iter().chain(&*self.lower)
     }
@@ -69,6 +84,11 @@ impl Levels {
         let deeper =
             self.levels.iter().skip(1).filter_map(|level| level.get(lower_bound(level, key)));
         self.levels.first().into_iter().flat_map(|level0| level0.iter()).chain(deeper)
+    }
+
+    /// The newest table whose filter allows the key.
+    pub(crate) fn first_candidate(&self, key: &[u8]) -> Option<&Arc<Table>> {
+        self.candidates(key).find(|table| table.may_contain(key))
     }
 
     /// Starts the first read of a lookup, and returns its size.
@@ -107,12 +127,19 @@ impl Levels {
         self.levels.iter().flat_map(|level| level.iter())
     }
 
+    /// The tables of each level.
+    pub(crate) fn levels(&self) -> impl Iterator<Item = &[Arc<Table>]> {
+        self.levels.iter().map(|level| &**level)
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.levels().map(total_bytes).sum()
+    }
+
     /// An upper bound on the extra disk space that a merge needs, in bytes.
     pub(crate) fn max_merge_bytes(&self, first_level: u64) -> u64 {
-        let total = self.tables().map(|table| table.bytes).sum::<u64>();
-        let level0 = self.levels.first().map_or(0, |level0| total_bytes(level0));
         let largest = self.tables().map(|table| table.bytes).max().unwrap_or(0);
-        total.min((2 * first_level + level0).max((GROWTH_FACTOR + 2) * largest))
+        self.bytes().min((2 * first_level + self.level_bytes(0)).max((GROWTH_FACTOR + 2) * largest))
     }
 
     /// The numbers of the tables, level by level.
@@ -126,52 +153,66 @@ impl Levels {
         self.levels.first().map_or(0, |level0| level0.len())
     }
 
-    /// The level that exceeds its target size by the most, if any. `first_level` is the target size of level
-    /// 1, in bytes.
-    fn fullest_level(&self, first_level: u64) -> Option<usize> {
-        let fill_percent = |level: &usize| match level.checked_sub(1) {
-            None => 100 * self.levels[0].len() as u64 / L0_MERGE_THRESHOLD as u64,
-            Some(exponent) => {
-                100 * total_bytes(&self.levels[*level])
-                    / (first_level * GROWTH_FACTOR.pow(exponent as u32))
-            }
-        };
-        (0..self.levels.len()).max_by_key(fill_percent).filter(|level| fill_percent(level) >= 100)
+    fn level_bytes(&self, level: usize) -> u64 {
+        self.levels().nth(level).map_or(0, total_bytes)
     }
 
-    /// The upper level that may hide the most dead data, if all of them together may hide too much. Up to `slack` bytes
-    /// don't matter.
-    fn level_hiding_garbage(&self, slack: u64) -> Option<usize> {
-        let deepest = self.levels.iter().rposition(|level| !level.is_empty())?.max(1);
-        let log_bytes: fn(&Table) -> u64 = |table| table.log_bytes;
-        let measures = [
-            (log_bytes, MAX_UNMERGED_LOG_DIVISOR),
-            (|table| table.bytes, MAX_UNMERGED_TABLE_DIVISOR),
-        ];
-        measures.into_iter().find_map(|(measure, divisor)| {
-            let size = |level: &usize| -> u64 {
-                self.levels
-                    .get(*level)
-                    .map_or(0, |level| level.iter().map(|table| measure(table)).sum())
-            };
-            let unmerged: u64 = (0..deepest).map(|level| size(&level)).sum();
-            (0..deepest).max_by_key(size).filter(|_| unmerged > size(&deepest) / divisor + slack)
-        })
+    /// The size of a level, as a percentage of its target. `first_level` is the target size of level 1, in bytes.
+    fn fill_percent(&self, level: usize, first_level: u64) -> u64 {
+        let bytes = self.level_bytes(level);
+        if let Some(exponent) = level.checked_sub(1) {
+            return 100 * bytes / (first_level * GROWTH_FACTOR.pow(exponent as u32));
+        }
+        let count = self.level0_count() as u64;
+        let by_size = 200 * bytes / self.level_bytes(1).max(1);
+        by_size.clamp(100 * count / MAX_L0_TABLES, 100 * count / MIN_L0_TABLES)
     }
 
-    /// The first non-empty level that is either level 0 or above the deepest non-empty level.
-    fn first_unmerged_level(&self) -> Option<usize> {
-        let deepest = self.levels.iter().rposition(|level| !level.is_empty())?;
-        (0..deepest.max(1)).find(|level| !self.levels[*level].is_empty())
+    /// The next merge that keeps the levels in shape, or `None` if all are within their target sizes.
+    pub(crate) fn next_merge(&self, first_level: u64, table_bytes: u64) -> Option<MergeJob> {
+        // A flush of large values makes a tiny table, which is no reason to rewrite the small objects of level 1.
+        let tiny_bytes = table_bytes.min(self.level_bytes(1) / TINY_L0_DIVISOR);
+        if self.level0_count() as u64 >= MIN_L0_TABLES && self.level_bytes(0) <= tiny_bytes {
+            return Some(MergeJob::within(0, Arc::clone(&self.levels[0])));
+        }
+        let fill_percent = |level: &usize| self.fill_percent(*level, first_level);
+        let fullest = (0..self.levels.len()).max_by_key(fill_percent)?;
+        (fill_percent(&fullest) >= 100).then(|| self.merge_down(fullest))
     }
 
-    /// Picks the next merge, or `None` if all levels are within their target sizes. With `force`, merging
-    /// continues until one level is left, so that no table holds overwritten or deleted entries.
-    pub(crate) fn next_merge(&self, first_level: u64, force: bool) -> Option<MergeJob> {
-        let forced_level = if force { self.first_unmerged_level() } else { None };
-        let level = forced_level
-            .or_else(|| self.fullest_level(first_level))
-            .or_else(|| self.level_hiding_garbage(first_level / 2))?;
+    /// The number of entries in each level that may shadow others: level 0, and all above the deepest one.
+    fn unmerged_entries(&self) -> impl Iterator<Item = u64> {
+        let deepest = self.levels.iter().rposition(|level| !level.is_empty()).unwrap_or(0);
+        let entries = |level: &[Arc<Table>]| level.iter().map(|table| table.entry_count()).sum();
+        self.levels().take(deepest.max(1)).map(entries)
+    }
+
+    /// Each unmerged entry shadows at most one other, and may be a deletion itself.
+    pub(crate) fn max_dead_entries(&self) -> u64 {
+        2 * self.unmerged_entries().sum::<u64>()
+    }
+
+    /// The next merge towards a single level, which has no dead entries.
+    pub(crate) fn early_merge(&self) -> Option<MergeJob> {
+        let min_entries = self.unmerged_entries().sum::<u64>() / EARLY_MERGE_DIVISOR;
+        let level = self.unmerged_entries().position(|entries| entries >= min_entries.max(1))?;
+        Some(self.merge_down(level))
+    }
+
+    /// One job for each table that must be written again.
+    pub(crate) fn rewrites(
+        &self,
+        is_wanted: impl Fn(&Table) -> bool,
+    ) -> impl Iterator<Item = MergeJob> {
+        let tables = self
+            .levels()
+            .enumerate()
+            .flat_map(|(level, tables)| tables.iter().map(move |table| (level, table)));
+        let wanted = tables.filter(move |(_, table)| is_wanted(table));
+        wanted.map(|(level, table)| MergeJob::within(level, [Arc::clone(table)].into()))
+    }
+
+    fn merge_down(&self, level: usize) -> MergeJob {
         let upper = if level == 0 {
             Arc::clone(&self.levels[0])
         } else {
@@ -191,7 +232,8 @@ impl Levels {
             .iter()
             .step_by(GROWTH_FACTOR as usize)
             .map(|table| table.first_key.clone());
-        Some(MergeJob { level, upper, lower, drops_deletions, split_keys: split_keys.collect() })
+        let split_keys = split_keys.collect();
+        MergeJob { level, output_level: level + 1, upper, lower, drops_deletions, split_keys }
     }
 
     /// The tables in `level` that overlap the key range of `tables`.
@@ -215,16 +257,23 @@ impl Levels {
     /// Returns a copy with the job's inputs replaced by `outputs`.
     pub(crate) fn with_merged(&self, job: &MergeJob, mut outputs: Vec<Arc<Table>>) -> Self {
         let mut levels = self.levels.clone();
-        levels.resize_with(levels.len().max(job.level + 2), Level::default);
+        levels.resize_with(levels.len().max(job.output_level + 1), Level::default);
         let is_kept = |table: &&Arc<Table>| job.inputs().all(|input| input.number != table.number);
-        levels[job.level] = levels[job.level].iter().filter(is_kept).cloned().collect();
-        outputs.extend(levels[job.level + 1].iter().filter(is_kept).cloned());
+        let mut kept: Vec<_> = levels[job.level].iter().filter(is_kept).cloned().collect();
+        if job.output_level == 0 {
+            let age = levels[0].iter().take_while(is_kept).count();
+            kept.splice(age..age, outputs);
+            levels[0] = kept.into();
+            return Self { levels };
+        }
+        levels[job.level] = kept.into();
+        outputs.extend(levels[job.output_level].iter().filter(is_kept).cloned());
         outputs.sort_by(|a, b| a.first_key.cmp(&b.first_key));
         debug_assert!(
             outputs.is_sorted_by(|a, b| *a.last_key() < b.first_key),
             "tables below level 0 don't overlap"
         );
-        levels[job.level + 1] = outputs.into();
+        levels[job.output_level] = outputs.into();
         Self { levels }
     }
 }

@@ -11,16 +11,19 @@
 
 mod block;
 mod filter;
+mod rebuild;
 mod writer;
 
 use std::io;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Buf, Bytes};
 
 use self::block::Block;
 use self::filter::Filter;
+pub(crate) use self::rebuild::rebuild;
 pub(crate) use self::writer::TableWriter;
 use super::{Entries, Entry};
 use crate::disk::{Disk, ReadFile};
@@ -32,6 +35,8 @@ const FOOTER_BYTES: usize = 24;
 const VERIFIED_BYTES: u64 = 1 << 20;
 /// A merge reads about this many bytes of each input at a time.
 const MERGED_BYTES: u64 = 256 << 10;
+/// Values in the log are negligible below this fraction of their table's size.
+const MIN_LOG_BYTES_DIVISOR: u64 = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TableFormat {
@@ -49,7 +54,7 @@ pub(crate) struct Table {
     /// The number of entries that are objects.
     pub(crate) objects: u64,
     /// The size of the records at which the entries point. A table of format 2 doesn't record it.
-    pub(crate) log_bytes: u64,
+    log_bytes: u64,
     pub(crate) first_key: Bytes,
     last_key: Bytes,
     is_packed: bool,
@@ -58,6 +63,16 @@ pub(crate) struct Table {
     blocks: Box<[u32]>,
     filter: Filter,
     file: Arc<dyn ReadFile>,
+    /// Whether only the directory in memory is good.
+    is_directory_damaged: AtomicBool,
+}
+
+/// The facts about a table that are not in its directory.
+#[derive(Clone, Copy)]
+struct Layout {
+    bytes: u64,
+    objects: u64,
+    is_packed: bool,
 }
 
 /// The name of a table's file.
@@ -93,37 +108,71 @@ impl Table {
         if directory_checksum(number, &directory, &footer[..16]) != checksum {
             return Err(damage_error(number));
         }
-        let directory = Bytes::from(directory);
-        let parse = || {
-            let mut rest = directory.clone();
-            let first_key = take_key(&mut rest)?;
-            let log_bytes = if is_packed { rest.try_get_u64_le().ok()? } else { 0 };
-            let (count, mut last_key) = (rest.try_get_u32_le().ok()?, first_key.clone());
-            let blocks = (0..count).map(|_| {
-                let start = (directory.len() - rest.len()) as u32;
-                last_key = take_key(&mut rest)?;
-                rest.try_get_u64_le().ok().map(|_| start)
-            });
-            let blocks = blocks.collect::<Option<_>>()?;
-            Some(Self {
-                number,
-                bytes,
-                objects,
-                log_bytes,
-                first_key,
-                last_key,
-                is_packed,
-                directory: directory.clone(),
-                blocks,
-                filter: Filter::from_bytes(rest),
-                file,
-            })
-        };
-        parse().ok_or_else(|| damage_error(number))
+        let layout = Layout { bytes, objects, is_packed };
+        Self::with_directory(file, number, layout, directory.into())
+            .ok_or_else(|| damage_error(number))
+    }
+
+    fn with_directory(
+        file: Arc<dyn ReadFile>,
+        number: u64,
+        layout: Layout,
+        directory: Bytes,
+    ) -> Option<Self> {
+        let Layout { bytes, objects, is_packed } = layout;
+        let mut rest = directory.clone();
+        let first_key = take_key(&mut rest)?;
+        let log_bytes = if is_packed { rest.try_get_u64_le().ok()? } else { 0 };
+        let count = rest.try_get_u32_le().ok()?;
+        let mut last_key = first_key.clone();
+        let blocks = (0..count).map(|_| {
+            let start = (directory.len() - rest.len()) as u32;
+            last_key = take_key(&mut rest)?;
+            rest.try_get_u64_le().ok().map(|_| start)
+        });
+        let blocks = blocks.collect::<Option<_>>()?;
+        Some(Self {
+            number,
+            bytes,
+            objects,
+            log_bytes,
+            first_key,
+            last_key,
+            is_packed,
+            directory,
+            blocks,
+            filter: Filter::from_bytes(rest),
+            file,
+            is_directory_damaged: false.into(),
+        })
+    }
+
+    /// Whether [`rebuild`] has found only some of the blocks.
+    pub(crate) fn has_lost_blocks(&self) -> bool {
+        self.filter.key_count() == 0
+    }
+
+    /// Whether the table must be written again before the good directory is lost.
+    pub(crate) fn is_directory_damaged(&self) -> bool {
+        self.is_directory_damaged.load(Ordering::Relaxed)
     }
 
     pub(crate) const fn last_key(&self) -> &Bytes {
         &self.last_key
+    }
+
+    /// The number of entries, as the size of the filter implies it.
+    pub(crate) fn entry_count(&self) -> u64 {
+        self.filter.key_count().max(1)
+    }
+
+    /// Whether the entries may point at enough of the log to look for garbage there.
+    pub(crate) const fn has_large_values(&self) -> bool {
+        !self.is_packed || self.log_bytes > self.bytes / MIN_LOG_BYTES_DIVISOR
+    }
+
+    pub(crate) fn may_contain(&self, key: &[u8]) -> bool {
+        key >= &self.first_key[..] && key <= &self.last_key[..] && self.filter.may_contain(key)
     }
 
     /// The block that has the key, unless the table certainly lacks it.
@@ -143,7 +192,13 @@ impl Table {
     pub(crate) fn verify(&self, offset: u64) -> io::Result<u64> {
         let first = self.block_at(offset);
         if first == self.blocks.len() {
-            return Ok(Self::load(Arc::clone(&self.file), self.number)?.bytes);
+            match Self::load(Arc::clone(&self.file), self.number) {
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                    self.is_directory_damaged.store(true, Ordering::Relaxed);
+                }
+                result => drop(result?),
+            }
+            return Ok(self.bytes);
         }
         let blocks = self.blocks_from(first, VERIFIED_BYTES);
         for (start, block) in self.read_blocks(blocks.clone())? {
@@ -200,6 +255,23 @@ impl Table {
             }
             let (start, bytes) = buffered.next()?;
             Some(table.decode_block(start, bytes).map(|block| (0..block.len(), block)))
+        }))
+    }
+
+    /// Iterates over the entries of the readable blocks. An unreadable one is an error, unless `may_skip` allows its key range.
+    pub(crate) fn readable_entries(
+        self: &Arc<Self>,
+        may_skip: impl Fn(RangeInclusive<&[u8]>) -> bool + Send + 'static,
+    ) -> Entries {
+        let table = Arc::clone(self);
+        self.flatten((0..self.blocks.len()).filter_map(move |index| {
+            let upper_bound = |index: usize| table.block_bounds(table.blocks[index]).0;
+            let keys =
+                index.checked_sub(1).map_or(&table.first_key[..], upper_bound)..=upper_bound(index);
+            match table.read_block(index) {
+                Err(error) if error.kind() == io::ErrorKind::InvalidData && may_skip(keys) => None,
+                result => Some(result.map(|block| (0..block.len(), block))),
+            }
         }))
     }
 

@@ -9,7 +9,6 @@
 //! salvaged.
 
 use std::io;
-use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -17,10 +16,7 @@ use super::end_mark::EndMark;
 use super::format::{self, Frame, SegmentId};
 use super::segments::Segments;
 use super::{Change, DamagedValue, Gap, Location, Position};
-use crate::disk::ReadFile;
-
-/// If reading a whole file fails, it is read in chunks of this size to recover as much as possible.
-const SECTOR_BYTES: usize = 512;
+use crate::disk::read_all;
 
 /// A callback that receives the log's changes, oldest first.
 pub(super) type Apply<'a> = &'a mut dyn FnMut(Location, Result<Change, DamagedValue>);
@@ -163,8 +159,10 @@ impl<'a> Replay<'a> {
     /// Whether no frame is missing before this one.
     fn is_contiguous(&self, frame: &Frame, segment: u64, offset: usize) -> bool {
         match &self.pending {
+            // The tables have everything before this frame.
+            _ if segment == self.from.segment && offset as u64 <= self.from.offset => true,
             // A log that was empty at startup restarts at frame 1, in a later segment.
-            None => frame.number == 1 || (segment, offset) == (self.from.segment, 0),
+            None => frame.number == 1,
             // A number repeats if an earlier recovery discarded a torn frame.
             Some(pending) => frame.number <= pending.number + 1,
         }
@@ -214,25 +212,4 @@ impl<'a> Replay<'a> {
     fn record_gap(&mut self) {
         self.gap = self.gap.or(Some(Gap { after: self.end_position() }));
     }
-}
-
-/// Returns a file's contents and its unreadable ranges. Those ranges are zero-filled, so they match no
-/// checksum.
-fn read_all(file: &dyn ReadFile) -> io::Result<(Vec<u8>, Vec<Range<usize>>)> {
-    let mut bytes = vec![0; file.length()? as usize];
-    let is_readable = |result: io::Result<()>| match result {
-        Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(false),
-        result => result.map(|()| true),
-    };
-    let mut unreadable = Vec::new();
-    if !is_readable(file.read_at(&mut bytes, 0))? {
-        for (number, chunk) in bytes.chunks_mut(SECTOR_BYTES).enumerate() {
-            let offset = number * SECTOR_BYTES;
-            if !is_readable(file.read_at(chunk, offset as u64))? {
-                chunk.fill(0);
-                unreadable.push(offset..offset + chunk.len());
-            }
-        }
-    }
-    Ok((bytes, unreadable))
 }

@@ -47,6 +47,7 @@ pub(super) struct Segments {
     /// The combined size of all segment files.
     total_bytes: AtomicU64,
     has_large_frames: AtomicBool,
+    is_disk_low: AtomicBool,
     /// Held while preparing a segment, which is slow.
     prepare_lock: Mutex<()>,
 }
@@ -75,6 +76,7 @@ impl Segments {
             spares,
             total_bytes,
             has_large_frames: false.into(),
+            is_disk_low: false.into(),
             prepare_lock,
         })
     }
@@ -122,8 +124,9 @@ impl Segments {
         let bytes = old.length()?;
         // Recycle an undersized segment only if that avoids creating a new one, because startup must work
         // without free disk space.
-        let max_spares = if bytes < self.next_size() { MIN_SPARES } else { MAX_SPARES };
-        if self.spares.lock().ready.len() >= max_spares || bytes > self.largest_size() {
+        let is_unwanted = bytes < self.next_size() || self.is_disk_low.load(Ordering::Relaxed);
+        let max_spares = if is_unwanted { MIN_SPARES } else { MAX_SPARES };
+        if self.spares.lock().ready.len() >= max_spares {
             self.disk.remove(&name(number))?;
             self.readers.write().remove(&number);
             self.total_bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -133,8 +136,21 @@ impl Segments {
         self.disk.rename(&name(number), &name(new_number))?;
         self.readers.write().remove(&number);
         self.total_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        let file = self.disk.sync_dir().and_then(|()| self.disk.open(&name(new_number)));
-        self.add_spare(new_number, bytes, file)
+        // An extended segment would otherwise grow with each use.
+        let capacity = bytes.min(self.largest_size());
+        let reopen = || {
+            self.disk.sync_dir()?;
+            let file = self.disk.open(&name(new_number))?;
+            if capacity < bytes {
+                file.truncate(capacity)?;
+            }
+            Ok(file)
+        };
+        self.add_spare(new_number, capacity, reopen())
+    }
+
+    pub(super) fn set_disk_low(&self, is_low: bool) {
+        self.is_disk_low.store(is_low, Ordering::Relaxed);
     }
 
     /// The size of the next segment.
@@ -154,11 +170,13 @@ impl Segments {
         Ok(Segment { number, capacity: self.disk.reader(&name(number)).length()?, file })
     }
 
-    /// Grows a segment to fit an oversized frame. Can be retried if the disk is full.
+    /// Grows a segment to fit its last frame. Can be retried if the disk is full.
     pub(super) fn extend(&self, segment: &mut Segment, new_len: u64) -> io::Result<()> {
         let file = self.get(segment.number).expect("the active segment is never freed");
         let old_len = file.length()?;
-        let result = zero_fill(&*segment.file, old_len, new_len);
+        let result = segment.file.allocate(new_len).and_then(|is_allocated| {
+            if is_allocated { Ok(()) } else { zero_fill(&*segment.file, old_len, new_len) }
+        });
         self.total_bytes.fetch_add(file.length()?.saturating_sub(old_len), Ordering::Relaxed);
         result?;
         segment.capacity = new_len;

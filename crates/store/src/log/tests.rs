@@ -276,8 +276,9 @@ fn replay_ignores_log_embedded_in_value() {
 /// Writes three segments with two frames each. Returns the writer and the location of each record.
 fn three_segments(disk: &SimulatedDisk) -> (LogWriter, Vec<Location>) {
     let (mut log, ..) = open_large(disk).expect("opens");
-    let write =
-        |number| log.commit(&[put(number, vec![7; SEGMENT_BYTES as usize / 3])]).expect("written");
+    let write = |number| {
+        log.commit(&[put(number, vec![7; SEGMENT_BYTES as usize / 2 - 100])]).expect("written")
+    };
     let locations = (0..6).flat_map(write).collect();
     (log, locations)
 }

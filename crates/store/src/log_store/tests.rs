@@ -32,7 +32,8 @@ fn fill(store: &LogStore) {
         }
         store.write(&[batch]).expect("written");
     }
-    while store.engine.sealed_count() > 0 || store.engine.merge(false).expect("merged") {
+    while store.engine.sealed_count() > 0 || store.engine.merge(DiskLevel::Enough).expect("merged")
+    {
         thread::sleep(Duration::from_millis(5));
     }
 }
@@ -151,8 +152,8 @@ fn deleted_objects_are_reclaimed() {
     let is_empty = |stats: StoreStats| {
         stats.disk_bytes <= full_stats.disk_bytes / 4 && stats.approximate_objects == 0
     };
+    store.set_disk_level(DiskLevel::Reserve);
     while !is_empty(store.stats()) {
-        store.reclaim();
         thread::sleep(Duration::from_millis(5));
     }
 }

@@ -3,13 +3,13 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 use rustix::time::{ClockId, clock_gettime};
-use stator_core::protocol::store::{Batch, StoreError};
+use stator_core::protocol::effect::DiskLevel;
+use stator_core::protocol::store::StoreError;
 
 use crate::directory::suspect;
 use crate::disk::is_repairing;
@@ -24,16 +24,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const THROTTLE_FACTOR: u32 = 4;
 /// How long a writer waits for disk space.
 const DISK_FULL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The minimum delay between reclaims. After a slow reclaim, the delay is nine times its duration.
-const MIN_RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
-
-/// A reclaim starts once at least this many bytes have been freed. Since it rewrites the index, the freed
-/// bytes must also amount to half the index size.
-const MIN_FREED_BYTES: u64 = 32 << 20;
-
-/// A reclaim gives up after this many bytes of concurrent writes, because it would never catch up. Regular
-/// merges free the rest.
-const MAX_WRITTEN_BYTES: u64 = 256 << 20;
 
 pub(super) struct Threads {
     dir: PathBuf,
@@ -45,10 +35,6 @@ pub(super) struct Threads {
 struct Shared {
     state: Mutex<State>,
     changed: Condvar,
-    /// The bytes freed by batches since the last reclaim began.
-    freed_bytes: AtomicU64,
-    /// The bytes written by batches since the last reclaim began.
-    written_bytes: AtomicU64,
 }
 
 #[derive(Default)]
@@ -58,11 +44,7 @@ struct State {
     generation: u64,
     /// The most recent out-of-space error. Cleared when a step succeeds.
     space_error: Option<String>,
-    /// When the current reclaim started, if one is in progress.
-    reclaim_started_at: Option<Instant>,
-    /// Whether the index thread has yet to pick up the current reclaim.
-    is_reclaim_pending: bool,
-    next_reclaim: Option<Instant>,
+    disk: DiskLevel,
     /// The index thread's CPU time when it last resumed work.
     busy_since: Duration,
 }
@@ -80,30 +62,15 @@ impl Threads {
             }
         })?;
         threads.spawn("stator-index", engine, |engine, shared| {
-            let freed = shared.freed_bytes.load(Ordering::Relaxed);
-            if freed >= MIN_FREED_BYTES && freed >= engine.index_bytes() / 2 {
-                shared.state.lock().start_reclaim();
-            }
-            let (is_reclaiming, is_new) = shared.poll_reclaim();
-            if is_new {
-                shared.freed_bytes.store(0, Ordering::Relaxed);
-                shared.written_bytes.store(0, Ordering::Relaxed);
-                // Seal the memtable, because deletions free no space until they are flushed.
-                engine.seal();
-            }
-            shared.state.lock().busy_since = thread_cpu_time();
-            let made_progress = if is_repairing() && !is_reclaiming {
-                engine.maintain_beside_repairs()?
+            let mut state = shared.state.lock();
+            state.busy_since = thread_cpu_time();
+            let disk = state.disk;
+            drop(state);
+            if is_repairing() {
+                engine.maintain_beside_repairs(disk)
             } else {
-                engine.maintain(is_reclaiming)?
-            };
-            if is_reclaiming
-                && (!made_progress
-                    || shared.written_bytes.load(Ordering::Relaxed) > MAX_WRITTEN_BYTES)
-            {
-                shared.finish_reclaim();
+                engine.maintain(disk)
             }
-            Ok(made_progress)
         })?;
         Ok(threads)
     }
@@ -152,7 +119,13 @@ impl Threads {
 
     /// Blocks while maintenance is far behind. Fails if maintenance is out of disk space.
     pub(super) fn wait_for_maintenance(&self, engine: &Engine) -> Result<(), StoreError> {
-        self.wait_until(engine, None, || Ok(!engine.should_stall_writes()))
+        if !engine.should_stall_writes() {
+            return Ok(());
+        }
+        let start = Instant::now();
+        let result = self.wait_until(engine, None, || Ok(!engine.should_stall_writes()));
+        engine.record_stall(start.elapsed());
+        result
     }
 
     /// Retries `commit` briefly while the disk is full, since maintenance may free some space.
@@ -202,27 +175,9 @@ impl Threads {
         self.shared.state.lock().generation
     }
 
-    /// Starts freeing all reclaimable space, unless a reclaim ran recently.
-    pub(super) fn reclaim(&self) {
-        self.shared.update(State::start_reclaim);
-    }
-
-    /// Counts committed batches towards the next reclaim.
-    pub(super) fn record_batches(&self, batches: &[Batch]) {
-        self.shared
-            .freed_bytes
-            .fetch_add(batches.iter().map(|batch| batch.freed_bytes).sum(), Ordering::Relaxed);
-        self.shared
-            .written_bytes
-            .fetch_add(batches.iter().map(Batch::bytes).sum::<usize>() as u64, Ordering::Relaxed);
-    }
-}
-
-impl State {
-    fn start_reclaim(&mut self) {
-        let now = Instant::now();
-        if self.reclaim_started_at.is_none() && self.next_reclaim.is_none_or(|next| next <= now) {
-            (self.reclaim_started_at, self.is_reclaim_pending) = (Some(now), true);
+    pub(super) fn set_disk_level(&self, disk: DiskLevel) {
+        if self.shared.state.lock().disk != disk {
+            self.shared.update(|state| state.disk = disk);
         }
     }
 }
@@ -252,28 +207,14 @@ impl Shared {
         );
     }
 
-    /// Sleeps after a chunk of work, unless it is urgent or part of a reclaim.
+    /// Sleeps after a chunk of work, unless it is urgent or the disk is low.
     fn throttle(&self, is_urgent: bool) {
         let mut state = self.state.lock();
-        let should_sleep = |state: &mut State| {
-            !is_urgent && !state.is_stopping && state.reclaim_started_at.is_none()
-        };
+        let should_sleep =
+            |state: &mut State| !is_urgent && !state.is_stopping && state.disk == DiskLevel::Enough;
         let pause = thread_cpu_time().saturating_sub(state.busy_since) * THROTTLE_FACTOR;
         self.changed.wait_while_for(&mut state, should_sleep, pause);
         state.busy_since = thread_cpu_time();
-    }
-
-    /// Returns whether a reclaim is in progress, and whether it started since the last call.
-    fn poll_reclaim(&self) -> (bool, bool) {
-        let mut state = self.state.lock();
-        (state.reclaim_started_at.is_some(), std::mem::take(&mut state.is_reclaim_pending))
-    }
-
-    fn finish_reclaim(&self) {
-        let mut state = self.state.lock();
-        let elapsed =
-            state.reclaim_started_at.take().map_or(Duration::ZERO, |start| start.elapsed());
-        state.next_reclaim = Some(Instant::now() + MIN_RECLAIM_INTERVAL.max(9 * elapsed));
     }
 }
 

@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::thread;
 
+use stator_core::protocol::effect::DiskLevel;
 use stator_core::protocol::store::ReadStore;
 use stator_core::random::Random;
 
@@ -89,7 +90,7 @@ fn write_meanwhile(dir: &Path, model: &mut Model, random: &mut Random) {
         scope.spawn(|| {
             store.engine.seal();
             store.engine.flush().expect("flushed");
-            while store.engine.merge(true).expect("merged") {}
+            while store.engine.merge(DiskLevel::Reserve).expect("merged") {}
         });
     });
 }

@@ -33,3 +33,9 @@ fn engine_errors_are_classified() {
     let disk_full = fjall::LsmError::Io(io::ErrorKind::StorageFull.into());
     assert!(matches!(classify(fjall::Error::Storage(disk_full)), OpenError::DiskFull { .. }));
 }
+
+#[test]
+fn failed_sync_is_no_damage() {
+    let text = OpenError::from_engine_io(Path::new("/data/store"), Errno::IO.into()).to_string();
+    assert!(text.contains("start again") && !text.contains("damaged"), "{text}");
+}

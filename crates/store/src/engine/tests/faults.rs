@@ -38,13 +38,15 @@ impl Run {
             run.step(Engine::prepare_segments);
             run.engine.seal();
             run.step(|engine| engine.flush().map(drop));
-            run.step(|engine| engine.merge(round % 3 == 2).map(drop));
-            run.step(|engine| engine.clean(true).map(drop));
+            run.step(|engine| {
+                if round % 3 == 2 { merge_early(engine) } else { engine.merge(Enough) }.map(drop)
+            });
+            run.step(|engine| engine.clean(Reserve).map(drop));
             if round == ROUNDS / 2 {
                 run.reopen();
             }
         }
-        run.step(|engine| engine.merge(false).map(drop));
+        run.step(|engine| engine.merge(Enough).map(drop));
         run
     }
 
@@ -67,6 +69,11 @@ impl Run {
         let triggered_fault =
             self.fault.filter(|(call, _)| (calls_before..self.disk.calls()).contains(call));
         let Some((call, fault)) = triggered_fault else { return outcome.expect("no call failed") };
+        if fault == Fault::FullOnce && outcome.is_ok() {
+            // Without space to extend its segment, the log goes on in the next one.
+            assert!(contents(&self.engine) == self.in_flight, "call {call}");
+            return;
+        }
         let error = outcome.expect_err("a call failed").to_string();
         assert!(contents(&self.engine) == self.acknowledged, "{fault:?} at call {call}: {error}");
         if self.engine.health().is_err() {
@@ -117,7 +124,9 @@ fn open_with_retry(disk: &SimulatedDisk, fault: Option<(u64, Fault)>) -> Engine 
     let calls_before = disk.calls();
     let result = open(disk);
     let hit_fault = fault.is_some_and(|(call, _)| (calls_before..disk.calls()).contains(&call));
-    assert_eq!(result.is_err(), hit_fault, "{fault:?}");
+    // A start does without the copy of its state if the disk is full.
+    let may_succeed = !hit_fault || matches!(fault, Some((_, Fault::FullOnce)));
+    assert!(if result.is_ok() { may_succeed } else { hit_fault }, "{fault:?}");
     let (engine, recovery) = result.or_else(|_| open(disk)).expect("the fault is over");
     assert_eq!(recovery.damaged, [], "{fault:?}");
     engine

@@ -62,7 +62,7 @@ fn conversion_adds_summaries_and_survives_crashes() {
     let (disk, mut random) = (SimulatedDisk::new(), Random::from_seed([2; 32]));
     let (engine, _) = open(&disk).expect("opens");
     let model = fill(&engine);
-    while engine.maintain(false).expect("done") {}
+    while engine.maintain(Enough).expect("done") {}
     assert_eq!(skip_all(&engine).skipped, [], "format 2 has no summaries");
     let plain_bytes = engine.stats().disk_bytes;
     for crashes in 0.. {
@@ -77,7 +77,7 @@ fn conversion_adds_summaries_and_survives_crashes() {
         assert!(crashes < 500, "the conversion doesn't end");
         engine.seal();
         disk.fail_at(disk.calls() + u64::from(random.below(300)), Fault::PowerFailure);
-        while engine.maintain(false) == Ok(true) {}
+        while engine.maintain(Enough) == Ok(true) {}
     }
     for (key, summary) in skip_all(&open(&disk).expect("opens").0).skipped {
         let record = EncodedState::from_bytes(model[&(Keyspace::Objects, key)].clone());
@@ -131,7 +131,7 @@ fn verification_finds_damaged_table() {
     let disk = SimulatedDisk::new();
     let (engine, _) = open(&disk).expect("opens");
     fill(&engine);
-    while engine.maintain(false).expect("done") {}
+    while engine.maintain(Enough).expect("done") {}
     let table = engine.view().tables.tables().last().expect("there are tables").number;
     disk.flip_bit(&crate::index::table_name(table), 10);
     assert!(matches!(verify_all(&engine), Err(StoreError::Damaged(_))));

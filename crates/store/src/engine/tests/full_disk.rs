@@ -38,7 +38,7 @@ fn full_disk_refuses_write_then_recovers() {
         disk.fail_at(u64::MAX, fault);
         // The cleaner may be the first to write once space is available.
         for _ in 0..random.below(4) {
-            engine.clean(true).expect("space is available");
+            engine.clean(Reserve).expect("space is available");
         }
         if random.below(3) == 0 {
             disk.restart(&mut random);

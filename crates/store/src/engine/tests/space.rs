@@ -32,7 +32,7 @@ fn overwrites_level_off_below_twice_the_live_data() {
                 noise[random.below(60_000) as usize..][..value_bytes].to_vec(),
             );
             if step % 20 == 0 {
-                while engine.maintain(false).expect("done") {}
+                while engine.maintain(Enough).expect("done") {}
                 largest = largest.max(engine.stats().disk_bytes);
             }
         }
@@ -50,15 +50,15 @@ fn flush_runs_between_pieces_of_a_segment() {
     for key in (0..12_000).chain(0..8_000) {
         put(&engine, key, vec![key as u8; 600]);
     }
-    while engine.flush().expect("flushed") || engine.merge(true).expect("merged") {}
-    assert!(engine.clean(false).expect("cleaned"));
+    while engine.flush().expect("flushed") || merge_early(&engine).expect("merged") {}
+    assert!(engine.clean(Enough).expect("cleaned"));
     assert!(engine.lock_maintenance().cleaner.is_active());
     // The cleaner has read this key's old value, but must look it up only after the flush.
     put(&engine, 9_000, vec![1; 600]);
     engine.seal();
-    assert!(engine.maintain(false).expect("done"));
+    assert!(engine.maintain(Enough).expect("done"));
     assert!(engine.sealed_count() == 0 && engine.lock_maintenance().cleaner.is_active());
-    while engine.maintain(false).expect("done") {}
+    while engine.maintain(Enough).expect("done") {}
     let model = contents(&engine);
     assert_eq!(model.len(), 12_000);
     for ((_, key), value) in model {
@@ -73,7 +73,7 @@ fn long_merge_lets_flushes_through() {
     assert!(engine.flush().expect("flushed"));
     (0..1_000).for_each(|key| put(&engine, key, vec![2; 20]));
     let model = contents(&engine);
-    assert!(engine.sealed_count() > 0 && engine.merge(true).expect("merged"));
+    assert!(engine.sealed_count() > 0 && merge_early(&engine).expect("merged"));
     assert_eq!(engine.sealed_count(), 0);
     assert!(contents(&engine) == model);
 }
@@ -103,7 +103,7 @@ fn merge_backlog_slows_writes_and_ends_throttling() {
             add_table(&engine, 1);
         }
     });
-    assert!(engine.merge(true).expect("merged"));
+    assert!(merge_early(&engine).expect("merged"));
     let steps = urgency.lock().clone();
     assert_eq!(steps[0], (false, None, false));
     let before_stall = steps.iter().rfind(|(.., is_stalled)| !is_stalled).expect("there are steps");
@@ -130,14 +130,14 @@ fn writes_are_slowed_only_while_most_of_the_log_is_dead() {
         );
     }
     engine.seal();
-    while engine.flush().expect("flushed") || engine.merge(true).expect("merged") {}
+    while engine.flush().expect("flushed") || merge_early(&engine).expect("merged") {}
     assert!(engine.write_delay(|| 1 << 20) > engine.write_delay(|| 1 << 10));
     assert!(engine.is_cleaning_urgent());
-    assert_eq!(engine.maintain_beside_repairs(), Ok(true), "urgent cleaning goes on");
-    (0..3).for_each(|_| assert!(engine.clean(false).expect("cleaned")));
+    assert_eq!(engine.maintain_beside_repairs(Enough), Ok(true), "urgent cleaning goes on");
+    (0..3).for_each(|_| assert!(engine.clean(Enough).expect("cleaned")));
     assert!(engine.write_delay(|| 1).is_some() && !engine.is_cleaning_urgent(), "nobody writes");
-    while engine.maintain_beside_repairs().expect("done") {}
+    while engine.maintain_beside_repairs(Enough).expect("done") {}
     assert!(engine.write_delay(|| 1).is_some(), "other cleaning waits for repairs");
-    while engine.maintain(false).expect("done") {}
+    while engine.maintain(Enough).expect("done") {}
     assert_eq!(engine.write_delay(|| 1 << 20), None);
 }

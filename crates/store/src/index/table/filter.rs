@@ -41,6 +41,10 @@ impl Filter {
         Self { bits }
     }
 
+    pub(super) fn key_count(&self) -> u64 {
+        8 * self.bits.len() as u64 / BITS_PER_KEY
+    }
+
     pub(super) fn may_contain(&self, key: &[u8]) -> bool {
         let bits = 8 * self.bits.len() as u64;
         bits == 0 || probes(hash(key), bits).all(|(byte, bit)| self.bits[byte] & bit != 0)

@@ -79,7 +79,11 @@ fn corrupt_bytes_are_detected() {
             .and_then(|table| Arc::new(table).entries(&[]).collect::<io::Result<Vec<_>>>());
         let error = result.expect_err("damaged");
         assert!(matches!(error.kind(), io::ErrorKind::InvalidData), "{offset}: {error:?}");
-        assert!(table.verify(0).and_then(|offset| table.verify(offset)).is_err(), "{offset}");
+        let result = table.verify(0).and_then(|offset| table.verify(offset));
+        assert!(
+            result.is_err() || table.is_directory_damaged.swap(false, Ordering::Relaxed),
+            "{offset}"
+        );
         disk.flip_bit("1.table", offset);
     }
     let entries = Arc::new(Table::open(&disk, 1).expect("intact")).entries(&[]);

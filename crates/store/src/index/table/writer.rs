@@ -24,14 +24,7 @@ pub(crate) struct TableWriter<'a> {
     buffer: Vec<u8>,
     written: u64,
     is_synced: bool,
-    /// The upper bound and the end of each block.
-    block_index: Vec<u8>,
-    block_count: u32,
-    hashes: Vec<u64>,
-    objects: u64,
-    log_bytes: u64,
-    first_key: Option<Bytes>,
-    last_key: Bytes,
+    directory: DirectoryWriter,
 }
 
 impl<'a> TableWriter<'a> {
@@ -45,29 +38,18 @@ impl<'a> TableWriter<'a> {
             buffer: Vec::new(),
             written: 0,
             is_synced: true,
-            block_index: Vec::new(),
-            block_count: 0,
-            hashes: Vec::new(),
-            objects: 0,
-            log_bytes: 0,
-            first_key: None,
-            last_key: Bytes::new(),
+            directory: DirectoryWriter::default(),
         })
     }
 
     /// Appends an entry. Keys must be pushed in ascending order.
     pub(crate) fn push(&mut self, key: Bytes, entry: &Entry) -> io::Result<()> {
-        debug_assert!(self.last_key < key, "a table's keys ascend");
         if self.block.len() >= BLOCK_BYTES {
-            let last_key = self.last_key.clone();
+            let last_key = self.directory.last_key.clone();
             self.finish_block(separator(&last_key, &key));
         }
         self.block.push(&key, entry);
-        self.log_bytes += entry.location().map_or(0, |location| u64::from(location.length));
-        self.hashes.push(filter::hash(&key));
-        self.objects += u64::from(is_object(&key, entry));
-        self.first_key.get_or_insert_with(|| key.clone());
-        self.last_key = key;
+        self.directory.push(key, entry);
         if self.buffer.len() >= WRITE_BUFFER_BYTES { self.flush_buffer() } else { Ok(()) }
     }
 
@@ -79,10 +61,7 @@ impl<'a> TableWriter<'a> {
     fn finish_block(&mut self, upper_bound: &[u8]) {
         let block = self.block.finish(checksum_seed(self.number, self.bytes()), self.format);
         self.buffer.extend_from_slice(&block);
-        put_key(&mut self.block_index, upper_bound);
-        let end = self.bytes();
-        self.block_index.put_u64_le(end);
-        self.block_count += 1;
+        self.directory.end_block(upper_bound, self.bytes());
     }
 
     fn flush_buffer(&mut self) -> io::Result<()> {
@@ -103,18 +82,12 @@ impl<'a> TableWriter<'a> {
 
     /// Makes the table's contents durable. The caller must sync the directory.
     pub(crate) fn finish(mut self) -> io::Result<Table> {
-        self.finish_block(&self.last_key.clone());
+        self.finish_block(&self.directory.last_key.clone());
         let directory_offset = self.bytes();
-        let mut directory = Vec::new();
-        put_key(&mut directory, self.first_key.as_deref().expect("no table is empty"));
         let is_packed = self.format != TableFormat::Plain;
-        if is_packed {
-            directory.put_u64_le(self.log_bytes);
-        }
-        directory.put_u32_le(self.block_count);
-        directory.put_slice(&self.block_index);
-        directory.put_slice(&Filter::build(&self.hashes));
-        let fields = [directory_offset.to_le_bytes(), self.objects.to_le_bytes()].concat();
+        let directory = self.directory.encode(is_packed);
+        let fields =
+            [directory_offset.to_le_bytes(), self.directory.objects.to_le_bytes()].concat();
         let checksum = directory_checksum(self.number, &directory, &fields);
         for part in
             [&directory[..], &fields, &checksum.to_le_bytes(), MAGICS[usize::from(is_packed)]]
@@ -123,7 +96,56 @@ impl<'a> TableWriter<'a> {
         }
         self.flush_buffer()?;
         self.file.sync()?;
-        Ok(Table { log_bytes: self.log_bytes, ..Table::open(self.disk, self.number)? })
+        Ok(Table { log_bytes: self.directory.log_bytes, ..Table::open(self.disk, self.number)? })
+    }
+}
+
+/// Collects a table's directory.
+#[derive(Default)]
+pub(super) struct DirectoryWriter {
+    /// The upper bound and the end of each block.
+    block_index: Vec<u8>,
+    block_count: u32,
+    /// Without any, the filter allows every key.
+    pub(super) hashes: Vec<u64>,
+    pub(super) objects: u64,
+    log_bytes: u64,
+    pub(super) first_key: Option<Bytes>,
+    pub(super) last_key: Bytes,
+}
+
+impl DirectoryWriter {
+    pub(super) fn push(&mut self, key: Bytes, entry: &Entry) {
+        debug_assert!(self.last_key < key, "a table's keys ascend");
+        self.log_bytes += entry.location().map_or(0, |location| u64::from(location.length));
+        self.hashes.push(filter::hash(&key));
+        self.objects += u64::from(is_object(&key, entry));
+        self.first_key.get_or_insert_with(|| key.clone());
+        self.last_key = key;
+    }
+
+    pub(super) fn end_block(&mut self, upper_bound: &[u8], end: u64) {
+        put_key(&mut self.block_index, upper_bound);
+        self.block_index.put_u64_le(end);
+        self.block_count += 1;
+    }
+
+    /// The bytes before the bounds of the blocks.
+    pub(super) fn header(&self, is_packed: bool) -> Vec<u8> {
+        let mut header = Vec::new();
+        put_key(&mut header, self.first_key.as_deref().expect("no table is empty"));
+        if is_packed {
+            header.put_u64_le(self.log_bytes);
+        }
+        header.put_u32_le(self.block_count);
+        header
+    }
+
+    pub(super) fn encode(&self, is_packed: bool) -> Vec<u8> {
+        let mut directory = self.header(is_packed);
+        directory.put_slice(&self.block_index);
+        directory.put_slice(&Filter::build(&self.hashes));
+        directory
     }
 }
 
