@@ -11,7 +11,7 @@ use bytes::Bytes;
 use stator_core::feature::DataFormat;
 use stator_core::object::StoreKey;
 use stator_core::protocol::effect::Input;
-use stator_core::protocol::store::{ReadPriority, Store};
+use stator_core::protocol::store::{EngineStats, ReadPriority, Store};
 use stator_store::with_priority;
 
 use crate::config::NodeConfig;
@@ -28,6 +28,10 @@ const MAX_START_DELAY: Duration = Duration::from_mins(1);
 const MIN_PAUSE: Duration = Duration::from_millis(2);
 const MAX_PAUSE: Duration = Duration::from_mins(1);
 
+/// A smaller conversion is over too soon to mention.
+const MIN_LOGGED_CONVERSION_BYTES: u64 = 16 << 20;
+const PROGRESS_LOG_INTERVAL: Duration = Duration::from_mins(10);
+
 pub(crate) struct Scrubber {
     /// Dropping this stops the thread.
     stop: mpsc::Sender<()>,
@@ -40,6 +44,37 @@ struct Task {
     shards: Arc<Shards>,
     interval: Duration,
     max_bytes_per_second: u64,
+}
+
+/// Logs what the engine has done by itself.
+#[derive(Default)]
+struct Journal {
+    /// When the progress of a running conversion was last logged.
+    conversion_logged_at: Option<Instant>,
+    repaired_tables: u64,
+}
+
+impl Journal {
+    fn update(&mut self, engine: &EngineStats, now: Instant) {
+        let remaining = engine.unconverted_bytes;
+        let is_due = self.conversion_logged_at.is_none_or(|at| now - at >= PROGRESS_LOG_INTERVAL);
+        if remaining >= MIN_LOGGED_CONVERSION_BYTES && is_due {
+            self.conversion_logged_at = Some(now);
+            tracing::info!(
+                remaining_mib = remaining >> 20,
+                "converting the store to its new format"
+            );
+        } else if remaining == 0 && self.conversion_logged_at.take().is_some() {
+            tracing::info!("the store is converted to its new format");
+        }
+        if std::mem::replace(&mut self.repaired_tables, engine.repaired_tables)
+            < engine.repaired_tables
+        {
+            tracing::warn!(
+                "a damaged table was written again, and nothing was lost: check the disk"
+            );
+        }
+    }
 }
 
 impl Scrubber {
@@ -75,6 +110,7 @@ impl Task {
         let start = Instant::now();
         let (mut upgrade_at, mut verify_at) =
             (Some(start), start + MAX_START_DELAY.min(self.interval / 2));
+        let mut journal = Journal::default();
         loop {
             let now = Instant::now();
             if upgrade_at.is_some_and(|at| at <= now) {
@@ -82,6 +118,7 @@ impl Task {
             }
             if verify_at <= now {
                 verify_at = now + self.verify();
+                journal.update(&self.store.stats().engine, now);
             }
             let next = upgrade_at.map_or(verify_at, |at| at.min(verify_at));
             let timeout = next.saturating_duration_since(Instant::now());

@@ -2,13 +2,15 @@
 
 use std::fmt;
 
+use stator_core::protocol::store::{EngineStats, LevelStats, WrittenBytes};
 use stator_node::{DiskSpace, QueueStats};
 
-use super::page::{Labels, MICROS_PER_SECOND, MetricsPage, flag};
+use super::page::{Labels, MICROS_PER_SECOND, MetricsPage, flag, label};
 use super::snapshot::MetricsSnapshot;
 
 pub(super) fn write(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
     store(snapshot, page)?;
+    engine(&snapshot.stats.store.engine, page)?;
     disk(snapshot, page)?;
     page.gauge(
         "stator_backup_completed_timestamp_seconds",
@@ -73,6 +75,51 @@ fn store(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result 
         "stator_disk_reserve_reached",
         "1 while new values are refused because the disk is nearly full.",
         flag(snapshot.node_status.total.disk_reserved),
+    )
+}
+
+fn engine(engine: &EngineStats, page: &mut MetricsPage<'_>) -> fmt::Result {
+    let by_level = |field: fn(&LevelStats) -> u64| {
+        let levels = engine.levels.iter().enumerate();
+        levels.map(move |(number, level)| (label("level", number.to_string()), field(level) as f64))
+    };
+    page.gauges(
+        "stator_store_level_bytes",
+        "Bytes of the tables in each level of the store's index.",
+        by_level(|level| level.bytes),
+    )?;
+    page.gauges(
+        "stator_store_level_tables",
+        "Tables in each level; writes slow down beyond 16 in level 0.",
+        by_level(|level| level.tables),
+    )?;
+    page.gauges(
+        "stator_store_dead_bytes",
+        "Bytes of replaced and deleted data that still use space; an estimate for the tables.",
+        [("log", engine.dead_log_bytes), ("tables", engine.dead_table_bytes)]
+            .map(|(part, bytes)| (label("part", part), bytes as f64)),
+    )?;
+    let WrittenBytes { commits, flushes, merges, cleaning } = engine.written;
+    page.counters(
+        "stator_store_written_bytes",
+        "Bytes that the store has written for commits, flushes, merges and cleaning.",
+        [("commits", commits), ("flushes", flushes), ("merges", merges), ("cleaning", cleaning)]
+            .map(|(cause, bytes)| (label("cause", cause), bytes as f64)),
+    )?;
+    page.counters(
+        "stator_store_stall_seconds",
+        "Time that writes have waited for the store's maintenance.",
+        [(Labels::new(), engine.stall_time.as_secs_f64())],
+    )?;
+    page.gauge(
+        "stator_store_unconverted_bytes",
+        "Bytes of the log that still have the previous store format.",
+        engine.unconverted_bytes as f64,
+    )?;
+    page.counter(
+        "stator_store_repaired_tables",
+        "Tables that were written again without loss, because their directories were damaged.",
+        engine.repaired_tables,
     )
 }
 
