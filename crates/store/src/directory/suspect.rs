@@ -21,9 +21,11 @@ pub(crate) fn set(dir: &Path, reason: &str) -> io::Result<()> {
     write_durably(dir, MARKER_FILE, reason.as_bytes())
 }
 
-/// Writes the marker if `error` indicates damage.
+/// Writes the marker if `error` indicates damage. A salvage meets thousands of such errors, so only the first is recorded.
 pub(crate) fn set_if_damaged(dir: &Path, error: &StoreError) {
-    if let StoreError::Damaged(reason) = error {
+    if let StoreError::Damaged(reason) = error
+        && !file_system::exists(&dir.join(MARKER_FILE))
+    {
         // If the marker can't be written, the next start detects the damage again.
         let _ = set(dir, reason);
     }

@@ -246,9 +246,9 @@ mod tests {
         disk.flip_bit("2.copy", 9);
         State::recover(&disk).expect_err("both are damaged");
         // Release 0.3.0 has replaced the first state, and its own is lost.
-        ["1.state", "2.state", "2.copy"]
-            .into_iter()
-            .for_each(|name| disk.remove(name).expect("it exists"));
+        for name in ["1.state", "2.state", "2.copy"] {
+            disk.remove(name).expect("it exists");
+        }
         State::recover(&disk).expect_err("the copy is outdated");
     }
 }
