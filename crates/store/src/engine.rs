@@ -74,7 +74,7 @@ pub(crate) struct Sizes {
 impl Sizes {
     /// The factor by which a store with these tables has outgrown the sizes.
     fn growth(&self, tables: &Levels) -> u64 {
-        (tables.bytes() / (MAX_GROWTH * self.first_level)).clamp(1, MAX_GROWTH)
+        (tables.bytes() / (2 * self.first_level)).clamp(1, MAX_GROWTH)
     }
 
     const fn grown(self, growth: u64) -> Self {

@@ -7,10 +7,10 @@ use bytes::Bytes;
 
 use super::{Entries, Entry, Table};
 
-/// Level 0 is merged once it has the minimum number of tables and half the size of level 1, which the merge rewrites. More
+/// Level 0 is merged once it has the minimum number of tables and two thirds of the size of level 1, which the merge rewrites. More
 /// tables than the maximum would slow down lookups.
 const MIN_L0_TABLES: u64 = 4;
-const MAX_L0_TABLES: u64 = 8;
+const MAX_L0_TABLES: u64 = 10;
 /// Level 0 is merged into itself while level 1 is this many times as large.
 const TINY_L0_DIVISOR: u64 = 8;
 /// How much larger each level is than the one above.
@@ -164,7 +164,7 @@ impl Levels {
             return 100 * bytes / (first_level * GROWTH_FACTOR.pow(exponent as u32));
         }
         let count = self.level0_count() as u64;
-        let by_size = 200 * bytes / self.level_bytes(1).max(1);
+        let by_size = 150 * bytes / self.level_bytes(1).max(1);
         by_size.clamp(100 * count / MAX_L0_TABLES, 100 * count / MIN_L0_TABLES)
     }
 
