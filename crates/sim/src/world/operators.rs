@@ -241,7 +241,7 @@ impl World {
     }
 
     /// Running nodes that know that they are no longer members.
-    fn departed_nodes(&self) -> Vec<usize> {
+    pub(super) fn departed_nodes(&self) -> Vec<usize> {
         let has_left = |&index: &usize| {
             let id = self.layout.nodes[index];
             let knows_removal = self.nodes[index].member.as_ref().is_some_and(|member| {

@@ -88,7 +88,7 @@ fn compute_hints_in_place(ring: &Ring, cx: &Shared) -> bool {
     let dead = facts.dead();
     let mut live_members = ring.members.keys().filter(|node| !dead.contains(node));
     live_members.all(|node| reports_hints_in_place(facts, ring, *node))
-        && leavers_with_hints(cx).next().is_none()
+        && needed_leavers(cx).next().is_none()
 }
 
 /// Raises the move levels based on `saved`, the facts about to be persisted, and updates this node's
@@ -127,7 +127,7 @@ pub(super) fn settle_change(cx: &mut Shared) {
         _ if ring.table != previous.table => return,
         _ => true,
     };
-    let settled = has_moved && leavers_with_hints(cx).next().is_none();
+    let settled = has_moved && needed_leavers(cx).next().is_none();
     cx.moves.checked_revision = revision;
     if settled {
         let change = ChangeFacts { settled: version, ..ChangeFacts::default() };
@@ -148,17 +148,23 @@ pub(super) fn broadcast_progress(cx: &mut Shared) {
     }
 }
 
-/// Live former members that may still hold hints.
-fn leavers_with_hints(cx: &Shared) -> impl Iterator<Item = NodeId> {
+/// Live former members that may still hold hints, or the only copies of the ring. The latter happens if a majority without
+/// any partitions leaves during a split.
+fn needed_leavers(cx: &Shared) -> impl Iterator<Item = NodeId> {
     let facts = cx.facts.facts();
     let (dead, change) = (facts.dead(), facts.active_change());
     change.into_iter().flat_map(move |(ring, previous)| {
         let dead = dead.clone();
+        let has_ring = |node: &NodeId| {
+            *node == cx.config.me
+                || facts.nodes.get(node).is_some_and(|fact| fact.ring >= ring.version)
+        };
+        let is_ring_known = ring.members.keys().any(has_ring);
         let leavers = previous.members.keys().copied();
         leavers.filter(move |node| {
             !ring.members.contains_key(node)
                 && !dead.contains(node)
-                && !reports_hints_in_place(facts, ring, *node)
+                && !(is_ring_known && reports_hints_in_place(facts, ring, *node))
         })
     })
 }
@@ -168,7 +174,7 @@ pub(super) fn is_change_in_progress(cx: &Shared) -> bool {
     let facts = cx.facts.facts();
     let has_moves =
         facts.active_change().is_some_and(|(ring, previous)| ring.table != previous.table);
-    has_moves || leavers_with_hints(cx).next().is_some()
+    has_moves || needed_leavers(cx).next().is_some()
 }
 
 /// How many partitions have not been handed over to their new owners yet.
@@ -216,7 +222,7 @@ pub(super) fn blocking_nodes(cx: &Shared) -> BTreeSet<NodeId> {
     let mut blockers = blockers.unwrap_or_default();
     // A cancellation reinstates the leavers, so it needn't wait for their hints.
     if transition.and_then(|transition| transition.halted_with()).is_none() {
-        blockers.extend(leavers_with_hints(cx));
+        blockers.extend(needed_leavers(cx));
     }
     blockers
 }

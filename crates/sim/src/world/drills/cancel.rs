@@ -9,6 +9,7 @@ use stator_core::protocol::effect::{DiskLevel, Input};
 use stator_core::ring::{Change, RingVersion, StagedChange, plan_with_shards};
 use stator_db::Expiry;
 
+use super::regions::commit_all;
 use super::{Drill, key, run_drill};
 
 /// Writes plain and strong keys, enough for every partition to have some.
@@ -187,6 +188,22 @@ fn change_settles_if_all_owners_of_partition_are_dead() {
         assert_eq!(drill.world.layout.ring.version, RingVersion(4));
         drill.set(via, &lock, "apple", Expiry::Never);
         assert_settled_with(drill, &[lock]);
+    });
+}
+
+#[test]
+fn majority_without_partitions_stays_until_a_member_knows_the_ring() {
+    run_drill(7, 1, |drill| {
+        drill.commit(0, None, StagedChange::Replicas(1));
+        drill.wait(20);
+        let leavers = drill.nodes_for(&key("strict", "cart")).split_off(3);
+        drill.split(&leavers, 30);
+        commit_all(drill, leavers[0], &leavers, &StagedChange::Leave);
+        drill.wait(15);
+        assert_eq!(drill.world.layout.ring.members.len(), 3);
+        assert_eq!(drill.world.departed_nodes(), [0; 0]);
+        drill.wait(40);
+        assert_eq!(drill.world.unsettled_reasons(), [""; 0]);
     });
 }
 

@@ -100,7 +100,7 @@ fn delete(drill: &mut Drill, node: usize, key: &ObjectKey) {
 }
 
 /// Commits the same change for each of these members.
-fn commit_all(drill: &mut Drill, via: usize, members: &[usize], change: &StagedChange) {
+pub(super) fn commit_all(drill: &mut Drill, via: usize, members: &[usize], change: &StagedChange) {
     for &member in &members[1..] {
         let node = drill.world.layout.nodes[member];
         drill.world.send_admin_request(via, AdminRequest::Stage { node, change: change.clone() });
