@@ -16,7 +16,7 @@ pub(super) fn run(data: &Path) -> CommandResult {
     }
     if let Some(quarantine_dir) = &quarantine_path {
         line(&format!(
-            "Kept all readable data, except near damaged blocks: a set or map with one is dropped whole. The damaged files are in {}: delete them once you no longer need them.",
+            "Kept all readable data, except near damaged blocks: a set or map with one is dropped whole. The damaged store is now {}: delete it once you no longer need it.",
             quarantine_dir.display()
         ))?;
     }

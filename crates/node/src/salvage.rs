@@ -7,7 +7,8 @@
 //! After a gap in the log, or the loss of the node's metadata, any partition may be missing data.
 //!
 //! After a damaged block, only keys are read, and the unreadable ranges are dropped in place. The tables that had them are kept
-//! in `DATA/damaged-N-M`. A store that lacks whole files, or can't be written, is read and copied instead:
+//! in `DATA/damaged-N-M`. A store that lacks whole files, can't be written, or has the only copy of the lost
+//! ranges is read and copied instead:
 //!
 //! ```text
 //! DATA/store            the damaged store, until the copy is complete and on disk
@@ -146,7 +147,11 @@ pub(crate) fn salvage(
     if min_damage == Damage::Keys && loss == Loss::NotAccepted {
         return Err(data_lost());
     }
-    let needs_copy = min_damage == Damage::Keys || needs_conversion || is_segment_missing;
+    // A sole owner's dropped ranges exist nowhere else, so it keeps the whole store aside, including their large values.
+    let needs_copy = min_damage == Damage::Keys
+        || needs_conversion
+        || is_segment_missing
+        || loss == Loss::Accepted;
     let method = if needs_copy { Method::Copy } else { Method::InPlace };
     tracing::warn!(why = %reason, "the store may be damaged: the node checks it before it starts");
     let mut report = DamageReport { records, ..DamageReport::default() };
@@ -279,6 +284,11 @@ fn scan_partitions(
             }
             SalvageAction::Drop | SalvageAction::Refill => report.lost.push(objects),
             SalvageAction::Quarantine => report.partial.push(objects),
+            // The start is refused.
+            SalvageAction::AcceptLoss if method == Method::InPlace => {
+                report.damaged.push((partition, treatment));
+                return Ok(());
+            }
             SalvageAction::AcceptLoss => {
                 // A damaged set or map is dropped whole. A new head would adopt members that had expired, and a restore
                 // would keep an incomplete one.

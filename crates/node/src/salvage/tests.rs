@@ -215,7 +215,7 @@ fn sole_owner_drops_damaged_collection_whole() {
     fixture.damage("objects", DENSE_PARTITION);
     ring.table[DENSE_PARTITION.index()] = vec![ME];
     let ownership = Ownership { me: ME, ring: &ring, previous: None };
-    scan_partitions(&*fixture.open().store, ownership, Damage::None, Method::InPlace, &mut report)
+    scan_partitions(&*fixture.open().store, ownership, Damage::None, Method::Copy, &mut report)
         .expect("scanned");
     assert_eq!(report.count(SalvageAction::AcceptLoss), 1);
     let member = token_key(DENSE_PARTITION, PER_PARTITION / 4);

@@ -43,7 +43,7 @@ impl Engine {
         sizes: Sizes,
         id: u64,
     ) -> io::Result<(Self, RecoveryReport)> {
-        let (number, state) = if let Some(newest) = State::recover(&*disk)? {
+        let (number, mut state) = if let Some(newest) = State::recover(&*disk)? {
             newest
         } else {
             let state = State { log: id, replay_from: 1, ..State::default() };
@@ -51,6 +51,7 @@ impl Engine {
             (1, state)
         };
         let tables = open_tables(&*disk, &state.levels)?;
+        state.dead_entries = state.dead_entries.min(tables.max_dead_entries());
         let damaged_table = tables.tables().find(|table| table.has_lost_blocks());
         let damaged_table = damaged_table.map(|table| table_name(table.number));
         let growth = sizes.growth(&tables);

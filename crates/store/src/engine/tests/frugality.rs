@@ -160,7 +160,9 @@ fn deletions_free_space_without_further_writes() {
         let count = ((4 << 20) / size) as u32;
         workload.fill(0..count, size);
         let before = workload.stored_bytes();
-        workload.write((0..count).map(|number| (number, None)));
+        for first in (0..count).step_by(1_000) {
+            workload.write((first..count.min(first + 1_000)).map(|number| (number, None)));
+        }
         assert!(workload.stored_bytes() <= before / 4.0, "{} for {size}", workload.stored_bytes());
     }
 }
