@@ -59,6 +59,7 @@ mod stats;
 mod store_writer;
 mod top;
 mod trace;
+mod turns;
 mod wakeups;
 mod warming;
 mod watchdog;

@@ -32,7 +32,6 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 pub(crate) use dialer::{LinkEvent, OnEvent, is_expulsion};
-pub(crate) use distant::Turns;
 pub(crate) use handshake::{AcceptedConnection, ConnectError, DialledConnection, accept, dial};
 pub(crate) use incoming::{Decoder, Incoming};
 pub(crate) use outbound::SendError;

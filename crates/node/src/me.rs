@@ -23,11 +23,11 @@ use tokio::time::Instant;
 use crate::clients::ClientListener;
 use crate::clock::Clock;
 use crate::failure::Failure;
-use crate::links::Turns;
 use crate::peer_contact::PeerContact;
 use crate::reader_slots::ReaderSlots;
 use crate::shutdown::Shutdown;
 use crate::span::Traces;
+use crate::turns::Turns;
 use crate::watchdog::Watchdog;
 
 /// The minimum per-shard share of a memory limit: enough for a value of the default maximum size (8 MiB),

@@ -23,6 +23,7 @@ use tokio::task::yield_now;
 
 use super::distant;
 use crate::me::Me;
+use crate::turns::Chunks;
 
 /// The limit on bytes queued for one peer, divided among the shards. Only bytes that are already queued
 /// count, so that a message of any size can be sent.
@@ -226,7 +227,7 @@ impl Outbound {
     }
 }
 
-impl distant::Chunks for Outbound {
+impl Chunks for Outbound {
     async fn queued(&self) {
         self.large_queued.notified().await;
     }

@@ -35,7 +35,7 @@ pub(crate) fn me(node: NodeId, secret: &[u8]) -> Me {
         known_peers: Mutex::default(),
         refused_since: Mutex::default(),
         secret_mismatch: SecretMismatch::default(),
-        turns: crate::links::Turns::default(),
+        turns: crate::turns::Turns::default(),
     }
 }
 

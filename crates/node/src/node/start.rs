@@ -53,6 +53,7 @@ use crate::slow::SlowLog;
 use crate::stats::{ApiCounters, BucketCounters, Counters, WriterCounters};
 use crate::store_writer::{ShardIndex, WriteQueue, Writer};
 use crate::top::HotKeys;
+use crate::turns::Turns;
 use crate::watchdog::Watchdog;
 
 /// How much of the store's preallocated space is released before each retry of a start on a full disk.
@@ -407,7 +408,7 @@ impl NodeParts {
             known_peers: Mutex::default(),
             refused_since: Mutex::default(),
             secret_mismatch: SecretMismatch::default(),
-            turns: crate::links::Turns::default(),
+            turns: Turns::default(),
         })
     }
 
