@@ -81,7 +81,13 @@ pub(crate) fn is_partial(name: &str) -> bool {
 /// Writes `bytes` with frequent syncs, because a node's sync on the same disk has to wait for all pending
 /// writes. Disks with slower syncs get more bytes per sync.
 fn write_synced(mut file: File, bytes: &[u8], rate: WriteRate) -> io::Result<()> {
-    let (mut unsynced, mut fastest_millis, mut step_start) = (0, None, Instant::now());
+    // Pace each step separately, since catching up after a stall would cause a burst.
+    let pace = |chunks: usize, start: Instant| {
+        std::thread::sleep(rate.time_for(chunks * CHUNK_BYTES).saturating_sub(start.elapsed()));
+    };
+    let mut unsynced = 0;
+    let mut fastest_millis = None;
+    let mut step_start = Instant::now();
     for chunk in bytes.chunks(CHUNK_BYTES) {
         file.write_all(chunk)?;
         unsynced += 1;
@@ -95,13 +101,13 @@ fn write_synced(mut file: File, bytes: &[u8], rate: WriteRate) -> io::Result<()>
         // Best effort: drop the written pages, so that they don't displace the node's page cache.
         #[cfg(target_os = "linux")]
         let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
-        // Pace each step separately, since catching up after a stall would cause a burst.
-        std::thread::sleep(
-            rate.time_for(unsynced * CHUNK_BYTES).saturating_sub(step_start.elapsed()),
-        );
-        (unsynced, step_start) = (0, Instant::now());
+        pace(unsynced, step_start);
+        unsynced = 0;
+        step_start = Instant::now();
     }
-    file.sync_all()
+    file.sync_all()?;
+    pace(unsynced, step_start);
+    Ok(())
 }
 
 #[cfg(test)]
@@ -136,9 +142,12 @@ mod tests {
     fn write_respects_rate() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let rate = WriteRate::for_arrivals(8_000_000, Duration::from_secs(2));
-        let bytes = vec![1; 3_200_000_usize.next_multiple_of(CHUNK_BYTES)];
-        let started_at = Instant::now();
-        write_file(dir.path(), &dir.path().join("a"), &bytes, rate).expect("writable");
-        assert!(started_at.elapsed() >= Duration::from_millis(399));
+        // One chunk is less than a step.
+        for chunks in [1, 25] {
+            let bytes = vec![1; chunks * CHUNK_BYTES];
+            let started_at = Instant::now();
+            write_file(dir.path(), &dir.path().join("a"), &bytes, rate).expect("writable");
+            assert!(started_at.elapsed() >= Duration::from_millis(16 * chunks as u64));
+        }
     }
 }
