@@ -6,6 +6,7 @@ mod codec;
 
 use super::{
     Change, Edit, ExpiryMarks, Head, Minter, Seen, TypeError, member_rank, rank_to_confirm,
+    yielding_stamp,
 };
 use crate::object::{Cell, ConflictRule, Container, Generation, ObjectKey, ObjectState};
 use crate::time::{Stamp, WallTime};
@@ -84,6 +85,20 @@ impl CommandMinter<'_> {
         Ok(Some(dot))
     }
 
+    /// A member that yields is dated by its own row alone. For example, the head may already have the stamp of a client's
+    /// `HSET` whose field this replica lacks, and a stamp above the head's would replace that field.
+    fn apply_to_member(
+        &mut self,
+        index: usize,
+        change: &mut Change,
+        row: &mut ObjectState,
+    ) -> Result<Option<Dot>, TypeError> {
+        let Some(since) = self.yields_since else { return self.apply(index, change, row) };
+        change.yield_to(row, since, self.wall);
+        let stamp = yielding_stamp([&*change], since, row.newest_stamp(), self.wall);
+        CommandMinter { next_dot: &mut *self.next_dot, stamp, ..*self }.apply(index, change, row)
+    }
+
     fn in_row<T>(&mut self, index: usize, write: impl FnOnce(Minter<'_>) -> T) -> T {
         let Self { stamp, wall, .. } = *self;
         let is_fallback = self.fallback_time.is_some();
@@ -149,10 +164,7 @@ impl Command {
             }
         }
         for (index, (_, change)) in (first_member..).zip(&mut self.members) {
-            if let Some(since) = minter.yields_since {
-                change.yield_to(&rows[index], since, minter.wall);
-            }
-            dots.push(minter.apply(index, change, &mut rows[index])?);
+            dots.push(minter.apply_to_member(index, change, &mut rows[index])?);
         }
         if self.members.len() > 1 {
             set_ties(&mut rows[first_member..], &dots[first_member..]);

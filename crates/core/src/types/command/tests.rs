@@ -30,7 +30,11 @@ fn set_all(text: &'static str) -> Command {
 
 impl Rows {
     /// Applies a command with the same stamp as all others, and with its own actor in each row.
-    fn mint(&mut self, mut command: Command, actors: [u64; 3]) {
+    fn mint(&mut self, command: Command, actors: [u64; 3]) {
+        self.mint_yielding(command, actors, None);
+    }
+
+    fn mint_yielding(&mut self, mut command: Command, actors: [u64; 3], since: Option<Stamp>) {
         assert_eq!(Command::decode(command.encode()).as_ref(), Ok(&command));
         let mut counter = 0;
         let next_dot = &mut |row: usize| {
@@ -39,7 +43,7 @@ impl Rows {
         };
         let stamp = Stamp::mint(NOW, self.0.iter().map(ObjectState::newest_stamp)).next();
         let mut minter = CommandMinter {
-            yields_since: None,
+            yields_since: since,
             fallback_time: None,
             next_dot,
             rule: ConflictRule::Siblings,
@@ -103,4 +107,17 @@ fn delete_removes_what_it_has_read_although_its_minter_lacks_it() {
     assert_eq!(merged.fields(), [""; 0]);
     assert!(Head::from_state(&merged.0[0]).is_deleted);
     assert!(merged.0.iter().all(|row| !row.has_values()));
+}
+
+/// Seed 134 of `operators`: the restore's minter has the head of a client's update, but only one of its fields.
+#[test]
+fn restore_yields_to_a_field_that_its_minter_lacks() {
+    let mut client = Rows::default();
+    client.mint(set_all("new"), [1; 3]);
+    let mut minter = client.clone();
+    minter.0[2] = ObjectState::default();
+    let since = Stamp::at(NOW.before(std::time::Duration::from_secs(10)));
+    minter.mint_yielding(set_all("old"), [2; 3], Some(since));
+    assert_eq!(minter.fields(), ["new", "old"]);
+    assert_eq!(minter.merge(&client).fields(), ["new"; 2]);
 }
