@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use stator_core::protocol::store::{Batch, KeyRange, Keyspace, ReadStore, Store, StoreError};
-use stator_core::replica::salvage::{Damage, Ownership, SalvageAction};
+use stator_core::replica::salvage::{Damage, Ownership, SalvageAction, Sieve, Sifted};
 use stator_core::replica::{
     Rounds, StoreKey, change_log_rows, key_index_rows, mark_quarantined, quarantine_rows,
     snapshot_rows,
@@ -47,6 +47,7 @@ const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_BISECT_DEPTH: u32 = 12;
 /// Partitions that other owners refill are bisected less deeply, since each read of a bad sector can take seconds.
 const MAX_REFILL_BISECT_DEPTH: u32 = 6;
+const MAX_BATCH_BYTES: usize = 4 << 20;
 
 /// Whether an operator has accepted losing data that no other replica has, without knowing which keys are
 /// affected.
@@ -67,6 +68,8 @@ struct DamageReport {
     partial: Vec<KeyRange>,
     /// Like `partial`, for partitions that are refilled.
     refilled: Vec<KeyRange>,
+    /// The ranges of partitions without another owner that can't be scanned. Their rows are copied one by one.
+    sifted: Vec<KeyRange>,
     /// The remaining ranges of damaged partitions.
     lost: Vec<KeyRange>,
     hints: Ranges,
@@ -290,10 +293,9 @@ fn scan_partitions(
                 return Ok(());
             }
             SalvageAction::AcceptLoss => {
-                // A damaged set or map is dropped whole. A new head would adopt members that had expired, and a restore
-                // would keep an incomplete one.
                 split(Keyspace::Objects, MAX_BISECT_DEPTH, &mut ranges)?;
                 report.partial.append(&mut ranges.readable);
+                report.sifted.append(&mut ranges.unreadable);
             }
         }
         report.lost.append(&mut ranges.unreadable);
@@ -328,6 +330,7 @@ fn bisect(
     }
     let rest = match bisection {
         _ if first == last => None,
+        _ if store.is_within_damage(keyspace, &StoreKey::range(first, last))? => None,
         Bisection::ToEdges(0) if has_keys(first, first)? || has_keys(last, last)? => {
             Some(bisection)
         }
@@ -396,7 +399,8 @@ fn copy_ranges(
             );
         }
     }
-    let total = report.intact.len() + report.partial.len() + report.refilled.len();
+    let kinds = [&report.intact, &report.refilled, &report.partial, &report.sifted];
+    let total: usize = kinds.map(Vec::len).iter().sum();
     let (mut last_logged, mut done) = (Instant::now(), 0);
     let mut log_progress = || {
         if last_logged.elapsed() >= PROGRESS_LOG_INTERVAL {
@@ -422,7 +426,40 @@ fn copy_ranges(
         }
         copy.write(&[batch])?;
     }
+    for range in &report.sifted {
+        log_progress();
+        copy_remains(store, copy, range)?;
+    }
     Ok(())
+}
+
+/// Copies the objects that a damaged block spans, but hasn't touched.
+fn copy_remains(store: &dyn Store, copy: &dyn Store, range: &KeyRange) -> Result<(), StoreError> {
+    let remains = store.remains(Keyspace::Objects, range)?;
+    let sieve = Sieve::new(&remains.doubtful);
+    let mut batch = Batch::new();
+    let mut bytes = 0;
+    for key in remains.keys {
+        let key = StoreKey::from_bytes(key?).detached();
+        let record = match store.get(Keyspace::Objects, key.as_bytes()) {
+            Ok(None) => continue,
+            Err(StoreError::Corrupt { .. }) => None,
+            result => result?,
+        };
+        match sieve.sift(&key, record) {
+            Sifted::Keep(record) => {
+                bytes += key.as_bytes().len() + record.len();
+                batch.put(Keyspace::Objects, key.as_bytes().clone(), record);
+            }
+            Sifted::Quarantine => drop(mark_quarantined(&mut batch, &key)),
+            Sifted::Drop => {}
+        }
+        if bytes >= MAX_BATCH_BYTES {
+            copy.write(&[std::mem::take(&mut batch)])?;
+            bytes = 0;
+        }
+    }
+    copy.write(&[batch])
 }
 
 /// Records the losses in the copy, and syncs it.

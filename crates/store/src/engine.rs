@@ -20,6 +20,7 @@ mod garbage;
 mod maintenance;
 mod read;
 mod recovery;
+mod remains;
 mod state;
 mod verify;
 

@@ -32,11 +32,12 @@ use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
 use stator_core::protocol::effect::DiskLevel;
 use stator_core::protocol::store::{
-    Batch, FilteredPage, KeyRange, Keyspace, ReadStore, ScanItem, SizedKey, Store, StoreError,
-    StoreStats, Summarized, ValueFilter, VerifyStep,
+    Batch, FilteredPage, KeyRange, Keyspace, ReadStore, Remains, ScanItem, SizedKey, Store,
+    StoreError, StoreStats, Summarized, ValueFilter, VerifyStep,
 };
 
 pub use self::excision::Excision;
+use self::excision::index_range;
 use self::threads::Threads;
 use crate::directory::{OpenError, lock, replace_durably, suspect, write_durably};
 use crate::disk::{self, Disk, RealDisk};
@@ -234,6 +235,14 @@ fn ensure_version_file(dir: &Path) -> Result<bool, OpenError> {
 }
 
 impl ReadStore for LogStore {
+    fn is_within_damage(&self, keyspace: Keyspace, range: &KeyRange) -> Result<bool, StoreError> {
+        self.engine.is_within_damage(&index_range(keyspace, range))
+    }
+
+    fn remains(&self, keyspace: Keyspace, range: &KeyRange) -> Result<Remains, StoreError> {
+        self.engine.remains(&index_range(keyspace, range))
+    }
+
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.engine.get(keyspace, key)
     }

@@ -292,6 +292,24 @@ pub trait ReadStore {
         read();
         true
     }
+
+    /// Whether a single damaged block spans all of `range`, so that no part of it can be scanned.
+    fn is_within_damage(&self, _keyspace: Keyspace, _range: &KeyRange) -> Result<bool, StoreError> {
+        Ok(false)
+    }
+
+    /// The keys of a range that can't be scanned, as far as the engine can still list them.
+    fn remains(&self, _keyspace: Keyspace, _range: &KeyRange) -> Result<Remains, StoreError> {
+        Ok(Remains { keys: Box::new(std::iter::empty()), doubtful: Vec::new() })
+    }
+}
+
+/// The keys that intact blocks have within the range of damaged ones.
+pub struct Remains {
+    /// Some may be deleted. [`ReadStore::get`] has their current values, or fails.
+    pub keys: Box<dyn Iterator<Item = Result<Bytes, StoreError>>>,
+    /// The keys that a damaged block may have too, and the bounds of such blocks.
+    pub doubtful: Vec<Bytes>,
 }
 
 /// Approximate byte limit of [`scan_page`].

@@ -6,8 +6,12 @@
 //! | values of known keys | refilled | kept; these keys are quarantined |
 //! | unknown keys | refilled | kept, but only once an operator has accepted the loss |
 
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
 use super::readable::mark_partitions_lost;
-use super::{Rounds, delete_snapshot};
+use super::{Rounds, StoreKey, decode_record, delete_snapshot};
 use crate::identity::{BootNumber, NodeId};
 use crate::protocol::store::Batch;
 use crate::ring::Ring;
@@ -99,6 +103,51 @@ impl SalvageAction {
             }
         }
     }
+}
+
+/// Decides about the rows that a sole owner can still list within the range of damaged blocks.
+#[derive(Debug)]
+pub struct Sieve {
+    /// The objects that may have had rows in such a block.
+    doubtful: BTreeSet<[u8; 8]>,
+}
+
+/// The fate of a row in a [`Sieve`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Sifted {
+    Keep(Bytes),
+    /// The row is lost, and the operator learns its name.
+    Quarantine,
+    Drop,
+}
+
+impl Sieve {
+    /// Takes [`crate::protocol::store::Remains::doubtful`].
+    pub fn new(doubtful: &[Bytes]) -> Self {
+        Self { doubtful: doubtful.iter().filter_map(|key| object_prefix(key)).collect() }
+    }
+
+    /// A set or map that may lack members is dropped whole, since a restore would keep an incomplete one. `record` is `None`
+    /// if it can't be read.
+    pub fn sift(&self, key: &StoreKey, record: Option<Bytes>) -> Sifted {
+        if object_prefix(key.as_bytes()).is_some_and(|prefix| !self.doubtful.contains(&prefix)) {
+            return record.map_or(Sifted::Quarantine, Sifted::Keep);
+        }
+        let decoded = record.as_ref().and_then(|record| decode_record(key, record).ok());
+        let name =
+            decoded.as_ref().map(|(name, _)| name.clone()).or_else(|| key.object_key().ok()?);
+        if name.is_some_and(|name| name.is_member()) {
+            return Sifted::Drop;
+        }
+        let state = decoded.and_then(|(_, state)| state.decode().ok());
+        let is_whole = state.is_some_and(|state| !state.may_have_members());
+        record.filter(|_| is_whole).map_or(Sifted::Quarantine, Sifted::Keep)
+    }
+}
+
+/// The upper half of the token, which an object shares with its members. A block's bound has it if it lies between two of them.
+fn object_prefix(key: &[u8]) -> Option<[u8; 8]> {
+    key.first_chunk().copied()
 }
 
 #[cfg(test)]

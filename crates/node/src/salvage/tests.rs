@@ -96,17 +96,21 @@ impl Fixture {
 
     /// Corrupts one value in every table that contains it, then scans so that the store detects the damage.
     fn damage(&self, kind: &str, partition: Partition) {
-        let tables = self.tables_with(&value(kind, partition, PER_PARTITION / 2));
-        assert!(!tables.is_empty(), "no table contains the value");
-        for (table, mut content, offset) in tables {
-            content[offset] ^= 0x10;
-            fs::write(&table, content).expect("written");
-        }
         let keyspace = match kind {
             "objects" => Keyspace::Objects,
             "hints" => Keyspace::Hints,
             _ => Keyspace::Meta,
         };
+        self.corrupt(keyspace, &value(kind, partition, PER_PARTITION / 2));
+    }
+
+    fn corrupt(&self, keyspace: Keyspace, value: &[u8]) {
+        let tables = self.tables_with(value);
+        assert!(!tables.is_empty(), "no table contains the value");
+        for (table, mut content, offset) in tables {
+            content[offset] ^= 0x10;
+            fs::write(&table, content).expect("written");
+        }
         let result = self.open().store.scan(keyspace, &full_range(), usize::MAX);
         assert!(result.is_err(), "the scan should hit the damage");
     }
@@ -215,11 +219,55 @@ fn sole_owner_drops_damaged_collection_whole() {
     fixture.damage("objects", DENSE_PARTITION);
     ring.table[DENSE_PARTITION.index()] = vec![ME];
     let ownership = Ownership { me: ME, ring: &ring, previous: None };
-    scan_partitions(&*fixture.open().store, ownership, Damage::None, Method::Copy, &mut report)
-        .expect("scanned");
+    let store = fixture.open().store;
+    scan_partitions(&*store, ownership, Damage::None, Method::Copy, &mut report).expect("scanned");
     assert_eq!(report.count(SalvageAction::AcceptLoss), 1);
-    let member = token_key(DENSE_PARTITION, PER_PARTITION / 4);
-    assert!(!report.partial.iter().any(|range| range.contains(&member)));
+    let copy = open_on_disk(&fixture.root.path().join("copy"), &settings()).expect("opens").store;
+    copy_ranges(&*store, &*copy, &report).expect("copied");
+    let kept = all_keys(&*copy, Keyspace::Objects);
+    assert!((0..PER_PARTITION).all(|index| !kept.contains(&token_key(DENSE_PARTITION, index))));
+    assert!(kept.len() as u64 >= TOTAL_OBJECTS - 2 * PER_PARTITION, "{} are kept", kept.len());
+}
+
+/// The only block of the newest table spans nearly all objects.
+#[test]
+fn sole_owner_keeps_the_objects_that_a_damaged_block_only_spans() {
+    let mut fixture = Fixture::new();
+    let ring = Ring { table: vec![vec![ME]; PARTITIONS as usize], ..ring() };
+    let facts = Facts { ring: Some(Arc::new(ring)), ..Facts::default() };
+    fixture.identity.cluster = Some((ClusterId::new(7), facts));
+    let replaced = [1, 14].map(|number| token_key(Partition::new(number), 7));
+    let mut record = Batch::new();
+    for key in &replaced {
+        let value = value("objects", DAMAGED_PARTITION, PER_PARTITION);
+        record.put(Keyspace::Objects, key.clone(), value);
+    }
+    // An excision flushes its record into a table.
+    for record in [Batch::new(), record] {
+        let aside = fixture.root.path().join("aside");
+        Excision { record, ranges: Vec::new() }
+            .apply(&fixture.data_dir.store(), &aside)
+            .expect("flushed");
+    }
+    fixture.corrupt(Keyspace::Objects, &value("objects", DAMAGED_PARTITION, PER_PARTITION));
+
+    let opened = fixture.open();
+    let (first, last) = self::ring().partitions.range_of(DAMAGED_PARTITION);
+    let mut ranges = Ranges::default();
+    let depth = Bisection::Depth(MAX_BISECT_DEPTH);
+    bisect(&*opened.store, Keyspace::Objects, (first, last), depth, &mut ranges).expect("probed");
+    assert_eq!(ranges.unreadable, [StoreKey::range(first, last)], "it is not bisected");
+
+    let result = salvage(opened, Loss::Accepted, &settings(), &fixture.data_dir, &fixture.identity);
+    let store = result.expect("salvaged").0;
+    let kept = all_keys(&*store, Keyspace::Objects);
+    assert!(replaced.iter().all(|key| !kept.contains(key)), "an old value shows through");
+    let lost = TOTAL_OBJECTS - kept.len() as u64;
+    assert!(lost < TOTAL_OBJECTS / 20, "{lost} objects are lost");
+    let records = all_keys(&*store, Keyspace::Meta);
+    for key in replaced {
+        assert!(records.contains(&quarantine_row(&StoreKey::from_bytes(key))), "it is not named");
+    }
 }
 
 #[test]

@@ -67,7 +67,7 @@ impl Engine {
             let table = job.inputs().next().expect("a rewrite has one input");
             let excised = keys.clone();
             let entries =
-                table.readable_entries(move |block| excised.covers(&block)).filter(|item| {
+                table.readable_entries(&[], move |block| excised.covers(&block)).filter(|item| {
                     let Ok((key, entry)) = item else { return true };
                     let is_excised = keys.covers(&(&key[..]..=&key[..]));
                     if is_excised {

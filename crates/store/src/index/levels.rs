@@ -60,16 +60,12 @@ impl MergeJob {
 
     /// Returns iterators over the input tables, newest first.
     pub(crate) fn entries(&self) -> Vec<Entries> {
-        let chain = |level: &Level| -> Entries {
-            let level = Arc::clone(level);
-            Box::new((0..level.len()).flat_map(move |index| level[index].all_entries()))
-        };
         let mut sources = if self.level == 0 {
             self.upper.iter().map(Table::all_entries).collect()
         } else {
-            vec![chain(&self.upper)]
+            vec![chain_all_entries(&self.upper)]
         };
-        sources.push(chain(&self.lower));
+        sources.push(chain_all_entries(&self.lower));
         sources
     }
 }
@@ -123,6 +119,24 @@ impl Levels {
         level0.iter().map(|table| table.entries_before(end)).chain(deeper).collect()
     }
 
+    /// Like [`Self::entries`], but for all keys, and with large reads.
+    pub(crate) fn all_entries(&self) -> Vec<Entries> {
+        let Some((level0, deeper)) = self.levels.split_first() else { return Vec::new() };
+        level0.iter().map(Table::all_entries).chain(deeper.iter().map(chain_all_entries)).collect()
+    }
+
+    /// Like [`Self::entries`], but skips unreadable blocks. An entry may thus be outdated, and may precede `from`.
+    pub(crate) fn readable_entries(&self, from: &Bytes) -> Vec<Entries> {
+        let Some((level0, deeper)) = self.levels.split_first() else { return Vec::new() };
+        let deeper = deeper.iter().map(|level| -> Entries {
+            let tables = lower_bound(level, from)..level.len();
+            let level = Arc::clone(level);
+            let from = from.clone();
+            Box::new(tables.flat_map(move |index| level[index].readable_entries(&from, |_| true)))
+        });
+        level0.iter().map(|table| table.readable_entries(from, |_| true)).chain(deeper).collect()
+    }
+
     pub(crate) fn tables(&self) -> impl Iterator<Item = &Arc<Table>> {
         self.levels.iter().flat_map(|level| level.iter())
     }
@@ -130,6 +144,10 @@ impl Levels {
     /// The tables of each level.
     pub(crate) fn levels(&self) -> impl Iterator<Item = &[Arc<Table>]> {
         self.levels.iter().map(|level| &**level)
+    }
+
+    pub(crate) fn entry_count(&self) -> u64 {
+        self.tables().map(|table| table.entry_count()).sum()
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -292,4 +310,9 @@ fn chain_entries(level: &Level, from: &[u8]) -> Entries {
     let tables = lower_bound(level, from)..level.len();
     let (level, from) = (Arc::clone(level), Bytes::copy_from_slice(from));
     Box::new(tables.flat_map(move |index| level[index].entries(&from)))
+}
+
+fn chain_all_entries(level: &Level) -> Entries {
+    let level = Arc::clone(level);
+    Box::new((0..level.len()).flat_map(move |index| level[index].all_entries()))
 }

@@ -193,7 +193,7 @@ impl Table {
         let first = self.block_at(offset);
         if first == self.blocks.len() {
             match Self::load(Arc::clone(&self.file), self.number) {
-                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                Err(error) if is_damage(&error) => {
                     self.is_directory_damaged.store(true, Ordering::Relaxed);
                 }
                 result => drop(result?),
@@ -258,21 +258,39 @@ impl Table {
         }))
     }
 
-    /// Iterates over the entries of the readable blocks. An unreadable one is an error, unless `may_skip` allows its key range.
+    /// Iterates over the entries of the readable blocks, from the one that may have `from`. An unreadable one is an error,
+    /// unless `may_skip` allows its key range.
     pub(crate) fn readable_entries(
         self: &Arc<Self>,
+        from: &[u8],
         may_skip: impl Fn(RangeInclusive<&[u8]>) -> bool + Send + 'static,
     ) -> Entries {
         let table = Arc::clone(self);
-        self.flatten((0..self.blocks.len()).filter_map(move |index| {
-            let upper_bound = |index: usize| table.block_bounds(table.blocks[index]).0;
-            let keys =
-                index.checked_sub(1).map_or(&table.first_key[..], upper_bound)..=upper_bound(index);
+        self.flatten((self.find_block(from)..self.blocks.len()).filter_map(move |index| {
             match table.read_block(index) {
-                Err(error) if error.kind() == io::ErrorKind::InvalidData && may_skip(keys) => None,
+                Err(error) if is_damage(&error) && may_skip(table.block_keys(index)) => None,
                 result => Some(result.map(|block| (0..block.len(), block))),
             }
         }))
+    }
+
+    /// The key ranges of the unreadable blocks, among those that overlap `keys` and pass the `filter`.
+    pub(crate) fn damaged_blocks(
+        &self,
+        keys: &Range<Bytes>,
+        filter: impl Fn(&RangeInclusive<&[u8]>) -> bool,
+    ) -> io::Result<Vec<RangeInclusive<&[u8]>>> {
+        let indexes = self.find_block(&keys.start)..self.blocks.len();
+        let blocks = indexes.map(|index| (index, self.block_keys(index)));
+        let overlapping = blocks.take_while(|(_, block)| *block.start() < &keys.end[..]);
+        let mut damaged = Vec::new();
+        for (index, block) in overlapping.filter(|(_, block)| filter(block)) {
+            match self.read_block(index) {
+                Err(error) if is_damage(&error) => damaged.push(block),
+                result => drop(result?),
+            }
+        }
+        Ok(damaged)
     }
 
     /// Iterates over the entries of each block, at the given indexes.
@@ -315,6 +333,12 @@ impl Table {
         (key, rest.get_u64_le())
     }
 
+    /// The keys that a block may have.
+    fn block_keys(&self, index: usize) -> RangeInclusive<&[u8]> {
+        let upper_bound = |index: usize| self.block_bounds(self.blocks[index]).0;
+        index.checked_sub(1).map_or(&self.first_key[..], upper_bound)..=upper_bound(index)
+    }
+
     fn block_range(&self, index: usize) -> Range<u64> {
         let end = |index: usize| self.block_bounds(self.blocks[index]).1;
         index.checked_sub(1).map_or(0, end)..end(index)
@@ -355,6 +379,10 @@ fn directory_checksum(table: u64, directory: &[u8], fields: &[u8]) -> u32 {
 fn take_key(bytes: &mut Bytes) -> Option<Bytes> {
     let length = usize::from(bytes.try_get_u16_le().ok()?);
     (length <= bytes.len()).then(|| bytes.split_to(length))
+}
+
+fn is_damage(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::InvalidData
 }
 
 fn damage_error(table: u64) -> io::Error {

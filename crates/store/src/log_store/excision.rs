@@ -57,7 +57,7 @@ impl Excision {
 
 /// Includes the abbreviations of both ends. No row has such a key, but the bounds of blocks do: `[7]` separates the tokens
 /// `[6, …]` from `[7, 0, 0, …]`.
-fn index_range(keyspace: Keyspace, range: &KeyRange) -> Range<Bytes> {
+pub(super) fn index_range(keyspace: Keyspace, range: &KeyRange) -> Range<Bytes> {
     let length = range.from.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     let end = range.end().map_or_else(
         || vec![keyspaces::number(keyspace) + 1].into(),
