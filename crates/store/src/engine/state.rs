@@ -154,7 +154,8 @@ fn read_newest(disk: &dyn Disk) -> io::Result<Option<(u64, Vec<u8>)>> {
         let [original, copy] = [ORIGINAL, COPY].map(|extension| file_name(number, extension));
         // Release 0.3.0 leaves copies behind, so one without its original may be outdated.
         if !names.contains(&original) {
-            break;
+            let message = format!("{original} is missing, and {copy} may be outdated");
+            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
         if let Some(bytes) = read_intact(disk, &original)? {
             return Ok(Some((number, bytes)));
