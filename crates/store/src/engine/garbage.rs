@@ -11,7 +11,10 @@ use stator_core::protocol::effect::DiskLevel;
 
 use super::state::State;
 use crate::disk::read_pipelined;
-use crate::index::{Entry, Levels};
+use crate::index::{Entry, Levels, MergeIter};
+
+/// A flush reads all tables instead of single blocks, if it shadows one in this many of their entries.
+const MAX_SCANNED_PER_KEY: u64 = 32;
 
 /// Dead bytes, and the live ones that must be rewritten to free them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,7 +27,7 @@ impl Garbage {
     /// An estimate for the tables, which assumes that all entries have the same size.
     pub(super) fn of_tables(state: &State, tables: &Levels) -> Self {
         let bytes = tables.bytes();
-        let entries: u64 = tables.tables().map(|table| table.entry_count()).sum();
+        let entries = tables.entry_count();
         let share = state.dead_entries.min(entries) as f64 / entries.max(1) as f64;
         let dead = (bytes as f64 * share) as u64;
         Self { dead, live: bytes.saturating_sub(dead) }
@@ -58,7 +61,7 @@ impl std::iter::Sum for Garbage {
 pub(super) struct Shadows<'a> {
     older: &'a Levels,
     dead_entries: u64,
-    /// The keys whose older entries may point into the log.
+    /// The keys whose older entries may point into the log, in ascending order.
     keys: Vec<Bytes>,
 }
 
@@ -79,16 +82,43 @@ impl<'a> Shadows<'a> {
     /// Records the garbage. Only the newest older entry of a key counts, so no value counts twice.
     pub(super) fn record(self, state: &mut State) {
         state.dead_entries = state.dead_entries.saturating_add(self.dead_entries);
-        let prefetch = |key: &Bytes| self.older.prefetch(key);
-        read_pipelined(&self.keys, prefetch, |key| {
-            // The garbage in an unreadable block only stays unknown.
-            if let Ok(Some(Entry::Location(location, _))) = self.older.get(key)
+        let mut count = |entry: Option<Entry>| {
+            if let Some(location) = entry.and_then(|entry| entry.location())
                 && let Some(usage) = state.segments.get_mut(&location.segment)
             {
                 usage.shadowed += u64::from(location.length);
             }
+        };
+        let found = if self.is_dense() { self.scan(&mut count) } else { 0 };
+        let prefetch = |key: &Bytes| self.older.prefetch(key);
+        read_pipelined(&self.keys[found..], prefetch, |key| {
+            // The garbage in an unreadable block only stays unknown.
+            count(self.older.get(key).unwrap_or_default());
             ControlFlow::Continue(())
         });
+    }
+
+    fn is_dense(&self) -> bool {
+        let keys = self.keys.len() as u64;
+        keys > 0 && keys * MAX_SCANNED_PER_KEY >= self.older.entry_count()
+    }
+
+    /// Finds the older entries with a few large reads. Returns how many keys it has passed before any error.
+    fn scan(&self, mut on_found: impl FnMut(Option<Entry>)) -> usize {
+        let Ok(entries) = MergeIter::new(self.older.all_entries(), drop) else { return 0 };
+        let mut passed = 0;
+        for (key, entry) in entries.map_while(Result::ok) {
+            passed += self.keys[passed..].iter().take_while(|wanted| **wanted < key).count();
+            match self.keys.get(passed) {
+                None => break,
+                Some(wanted) if *wanted == key => {
+                    on_found(Some(entry));
+                    passed += 1;
+                }
+                Some(_) => {}
+            }
+        }
+        passed
     }
 }
 

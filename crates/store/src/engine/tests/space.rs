@@ -41,6 +41,24 @@ fn overwrites_level_off_below_twice_the_live_data() {
     }
 }
 
+/// A few keys are looked up, and many are found by a scan.
+#[test]
+fn flush_counts_each_shadowed_value_once() {
+    let sizes = Sizes { memtable: 1 << 30, log_per_memtable: 1 << 30, ..SPACE_SIZES };
+    for step in [3, 100] {
+        let (engine, _) = Engine::open(Arc::new(SimulatedDisk::new()), sizes, 7).expect("opens");
+        let write_and_flush = |step: usize| {
+            (0..900).step_by(step).for_each(|key| put(&engine, key, vec![1; 600]));
+            engine.seal();
+            assert!(engine.flush().expect("flushed"));
+            let segments = engine.lock_maintenance().state.segments.clone();
+            segments.values().map(|usage| usage.garbage().live).sum::<u64>()
+        };
+        let live = write_and_flush(1);
+        assert_eq!([write_and_flush(step), write_and_flush(step)], [live; 2]);
+    }
+}
+
 #[test]
 fn flush_runs_between_pieces_of_a_segment() {
     let sizes = Sizes { segment: 16 << 20, ..SPACE_SIZES };
