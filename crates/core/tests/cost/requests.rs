@@ -74,7 +74,8 @@ const FIRST_PUT: Bounds = Bounds {
 const PUT_AFTER_PAUSE: Bounds = Bounds {
     // The coordinator sends its sync mark to both replicas, which respond (safety rule 19).
     messages: &[("acknowledged", 2), ("probe", 4), ("write", 2)],
-    max_message_bytes: FIRST_PUT.max_message_bytes + 50,
+    // Each probe and response has nine bytes for its number.
+    max_message_bytes: FIRST_PUT.max_message_bytes + 50 + 4 * 9,
     // The deadline, and the coordinator's timer for probes.
     timers: 2,
     // Measured. Most collections allocate for their first entry.
