@@ -162,9 +162,9 @@ fn needed_leavers(cx: &Shared) -> impl Iterator<Item = NodeId> {
         let is_ring_known = ring.members.keys().any(has_ring);
         let leavers = previous.members.keys().copied();
         leavers.filter(move |node| {
-            !ring.members.contains_key(node)
-                && !dead.contains(node)
-                && !(is_ring_known && reports_hints_in_place(facts, ring, *node))
+            let is_leaving = !ring.members.contains_key(node) && !dead.contains(node);
+            let is_done = || is_ring_known && reports_hints_in_place(facts, ring, *node);
+            is_leaving && !is_done()
         })
     })
 }
