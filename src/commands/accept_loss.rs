@@ -14,6 +14,11 @@ pub(super) fn run(data: &Path) -> CommandResult {
     for name in &dropped {
         line(&format!("dropped {name}"))?;
     }
+    if !dropped.is_empty() {
+        line(
+            "A restore brings back the dropped objects, but keeps a set or map that has lost only a member. Restore that one --into another bucket, and copy the member from there.",
+        )?;
+    }
     if let Some(quarantine_dir) = &quarantine_path {
         line(&format!(
             "Kept all readable data, except near damaged blocks: a set or map with one is dropped whole. The damaged store is now {}: delete it once you no longer need it.",
