@@ -142,6 +142,12 @@ pub(crate) fn has_record(store: &dyn Store) -> bool {
     matches!(OwnerRecord::read(store), Ok(Some(_)))
 }
 
+/// Describes the damage to the owner record, if it has any.
+pub(crate) fn record_damage(store: &dyn Store) -> Option<String> {
+    let is_damaged = matches!(OwnerRecord::read(store), Err(StoreError::Corrupt { .. }));
+    is_damaged.then(|| "the block with the node's own records is damaged".to_owned())
+}
+
 /// Rewrites the owner record after an operator has accepted data loss. The latest record may be among the
 /// lost writes, in which case the store would otherwise be quarantined as a stale copy.
 pub(crate) fn renew(store: &dyn Store, identity: &Identity) -> Result<Batch, StoreError> {

@@ -126,7 +126,9 @@ pub(crate) fn salvage(
 ) -> Result<(Arc<dyn Store>, Option<PathBuf>), StartError> {
     let OpenedStore { store, gap, suspect_reason, needs_conversion, is_segment_missing, .. } =
         opened;
-    let Some(reason) = gap.map(|gap| gap.to_string()).or(suspect_reason) else {
+    let reason = gap.map(|gap| gap.to_string()).or(suspect_reason);
+    // Only scans make a store suspect, and a start reads the owner record before any.
+    let Some(reason) = reason.or_else(|| owner::record_damage(&*store)) else {
         return Ok((store, None));
     };
     let store_error = |source| StartError::Salvage { store: data_dir.store(), source };

@@ -105,14 +105,33 @@ impl Fixture {
     }
 
     fn corrupt(&self, keyspace: Keyspace, value: &[u8]) {
+        self.flip_bit(value);
+        let result = self.open().store.scan(keyspace, &full_range(), usize::MAX);
+        assert!(result.is_err(), "the scan should hit the damage");
+    }
+
+    fn flip_bit(&self, value: &[u8]) {
         let tables = self.tables_with(value);
         assert!(!tables.is_empty(), "no table contains the value");
         for (table, mut content, offset) in tables {
             content[offset] ^= 0x10;
             fs::write(&table, content).expect("written");
         }
-        let result = self.open().store.scan(keyspace, &full_range(), usize::MAX);
-        assert!(result.is_err(), "the scan should hit the damage");
+    }
+
+    /// Writes `record` into a table of its own, as an excision does.
+    fn flush(&self, record: Batch) {
+        for record in [Batch::new(), record] {
+            let aside = self.root.path().join("aside");
+            let excision = Excision { record, ranges: Vec::new() };
+            excision.apply(&self.data_dir.store(), &aside).expect("flushed");
+        }
+    }
+
+    fn become_sole_owner(&mut self) {
+        let ring = Ring { table: vec![vec![ME]; PARTITIONS as usize], ..ring() };
+        let facts = Facts { ring: Some(Arc::new(ring)), ..Facts::default() };
+        self.identity.cluster = Some((ClusterId::new(7), facts));
     }
 
     fn salvage(&self) -> Arc<dyn Store> {
@@ -233,26 +252,18 @@ fn sole_owner_drops_damaged_collection_whole() {
 #[test]
 fn sole_owner_keeps_the_objects_that_a_damaged_block_only_spans() {
     let mut fixture = Fixture::new();
-    let ring = Ring { table: vec![vec![ME]; PARTITIONS as usize], ..ring() };
-    let facts = Facts { ring: Some(Arc::new(ring)), ..Facts::default() };
-    fixture.identity.cluster = Some((ClusterId::new(7), facts));
+    fixture.become_sole_owner();
     let replaced = [1, 14].map(|number| token_key(Partition::new(number), 7));
     let mut record = Batch::new();
     for key in &replaced {
         let value = value("objects", DAMAGED_PARTITION, PER_PARTITION);
         record.put(Keyspace::Objects, key.clone(), value);
     }
-    // An excision flushes its record into a table.
-    for record in [Batch::new(), record] {
-        let aside = fixture.root.path().join("aside");
-        Excision { record, ranges: Vec::new() }
-            .apply(&fixture.data_dir.store(), &aside)
-            .expect("flushed");
-    }
+    fixture.flush(record);
     fixture.corrupt(Keyspace::Objects, &value("objects", DAMAGED_PARTITION, PER_PARTITION));
 
     let opened = fixture.open();
-    let (first, last) = self::ring().partitions.range_of(DAMAGED_PARTITION);
+    let (first, last) = ring().partitions.range_of(DAMAGED_PARTITION);
     let mut ranges = Ranges::default();
     let depth = Bisection::Depth(MAX_BISECT_DEPTH);
     bisect(&*opened.store, Keyspace::Objects, (first, last), depth, &mut ranges).expect("probed");
@@ -262,8 +273,12 @@ fn sole_owner_keeps_the_objects_that_a_damaged_block_only_spans() {
     let store = result.expect("salvaged").0;
     let kept = all_keys(&*store, Keyspace::Objects);
     assert!(replaced.iter().all(|key| !kept.contains(key)), "an old value shows through");
-    let lost = TOTAL_OBJECTS - kept.len() as u64;
-    assert!(lost < TOTAL_OBJECTS / 20, "{lost} objects are lost");
+    // One false positive of the filter costs the whole collection.
+    let is_lost = |index: &u64| !kept.contains(&token_key(DENSE_PARTITION, *index));
+    let lost_members = (0..PER_PARTITION).filter(is_lost).count() as u64;
+    assert!([0, PER_PARTITION].contains(&lost_members), "{lost_members} members are lost");
+    let lost = TOTAL_OBJECTS - kept.len() as u64 - lost_members;
+    assert!(lost < TOTAL_OBJECTS / 50, "{lost} objects are lost");
     let records = all_keys(&*store, Keyspace::Meta);
     for key in replaced {
         assert!(records.contains(&quarantine_row(&StoreKey::from_bytes(key))), "it is not named");
@@ -333,6 +348,22 @@ fn damaged_metadata_discards_entire_store() {
     for keyspace in Keyspace::ALL {
         assert!(all_keys(&*store, keyspace).is_empty(), "{keyspace:?}");
     }
+}
+
+#[test]
+fn damaged_owner_record_is_salvaged_although_no_scan_has_met_it() {
+    let mut fixture = Fixture::new();
+    fixture.become_sole_owner();
+    let node = NodeId::new(u64::from_be_bytes(*b"the node"));
+    let boot = fixture.identity.store_boot;
+    fixture.flush(owner::OwnerRecord { node, cluster: None, boot }.to_batch());
+    fixture.flip_bit(b"the node");
+    let run =
+        |loss| salvage(fixture.open(), loss, &settings(), &fixture.data_dir, &fixture.identity);
+    assert!(matches!(run(Loss::NotAccepted), Err(StartError::DataLost { .. })));
+    let store = run(Loss::Accepted).expect("salvaged").0;
+    assert!(owner::has_record(&*store));
+    assert_eq!(all_keys(&*store, Keyspace::Objects).len() as u64, TOTAL_OBJECTS);
 }
 
 #[test]
