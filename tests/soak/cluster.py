@@ -68,6 +68,7 @@ class Node:
             "region": region,
             "peer": f"{self.address}:7410",
             "http": f"{self.address}:7411",
+            "resp": f"{self.address}:7412",
             "tls": "required",
             "tls-cert": f"stator-tls/{self.address}.pem",
             "tls-key": f"stator-tls/{self.address}-key.pem",

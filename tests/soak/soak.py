@@ -22,6 +22,9 @@ from pathlib import Path
 
 import workloads
 from cluster import Cluster, Node, SoakError, become_router, wait_until
+from redis import Redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
 from workloads import Workload
 
 import stator
@@ -114,7 +117,22 @@ class Soak:
         self.token = self.cluster.command("user", "add", "shop", "--token", "--grant=all:*", "--grant=monitor")
         wait_until("all nodes know the user", lambda: all(node.requires_sign_in() for node in self.cluster.nodes))
         self.clients = [self.connect(self.cluster, region) for region in REGION_SIZES]
-        self.workloads = workloads.create(self.clients[0])
+        redis_nodes = [list(map(self.connect_redis, self.cluster.region(region))) for region in REGION_SIZES]
+        self.workloads = workloads.create(dict(zip(self.clients, redis_nodes, strict=True)))
+
+    def connect_redis(self, node: Node) -> Redis:
+        """Has the manual's timeouts, and no retries."""
+        return Redis(
+            node.address,
+            7412,
+            username="shop",
+            password=self.token,
+            ssl=True,
+            ssl_ca_certs=self.cluster.cacert,
+            socket_connect_timeout=2,
+            socket_timeout=3,
+            retry=Retry(NoBackoff(), 0),
+        )
 
     def connect(self, cluster: Cluster, region: str) -> stator.Client:
         return stator.Client([node.url for node in cluster.region(region)], token=self.token, cacert=cluster.cacert)

@@ -6,10 +6,11 @@ import random
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
 from cluster import SoakError
+from redis import Redis, RedisError
 
 import stator
 
@@ -198,6 +199,78 @@ class Carts(Table):
         return items
 
 
+class Checkouts(Workload):
+    """All clients fill the same few maps, and check them out: a delete may remove only the items that it has read."""
+
+    KEYS = tuple(f"cart{number}" for number in range(8))
+
+    def __init__(self, bucket: str) -> None:
+        super().__init__(bucket)
+        self._added: set[str] = set()
+        self._settled: set[str] = set()
+        """The items of the last check. A newer one may return after its removal, if its insertion was retried."""
+        self._read: set[str] = set()
+        self._removed: set[str] = set()
+
+    def step(self, db: stator.Client, rng: random.Random) -> None:
+        key = rng.choice(self.KEYS)
+        if rng.random() < 0.85:
+            item = f"n{next(NUMBERS)}"
+            db.map(self.bucket, key).set({item: 1})
+            self._added.add(item)
+        elif (cart := db.bucket(self.bucket).get(key)).value:
+            self._read.update(cart.value)
+            db.bucket(self.bucket).delete(key, context=cart.context)
+            self._removed.update(cart.value)
+
+    def check(self, db: stator.Client) -> int:
+        items = {item for key in self.KEYS for item in db.map(self.bucket, key).get()}
+        if lost := (self._added | self._settled) - self._read - items:
+            raise SoakError(f"{self.bucket}: {lost} are gone, although no checkout has read them")
+        if kept := self._settled & self._removed & items:
+            raise SoakError(f"{self.bucket}: {kept} have outlived their checkout")
+        self._settled = items
+        for changes in (self._added, self._read, self._removed):
+            changes.clear()
+        return len(items)
+
+
+class Pipelines(Workload):
+    """Redis clients that rewrite their own keys. After an error they go on at the next node, and never look back."""
+
+    KEY_COUNT = 8
+    DEPTH = 32
+
+    def __init__(self, nodes: Mapping[stator.Client, Sequence[Redis]]) -> None:
+        super().__init__("redis.0")
+        self._nodes = {db: itertools.cycle(connections) for db, connections in nodes.items()}
+        self._current = {db: next(cycle) for db, cycle in self._nodes.items()}
+        self._keys = {db: [f"n{next(NUMBERS)}" for _ in range(self.KEY_COUNT)] for db in nodes}
+        self._possible: dict[str, set[int]] = {}
+
+    def step(self, db: stator.Client, rng: random.Random) -> None:
+        writes = [(rng.choice(self._keys[db]), next(NUMBERS)) for _ in range(self.DEPTH)]
+        pipeline = self._current[db].pipeline(transaction=False)
+        for key, number in writes:
+            self._possible.setdefault(key, set()).add(number)
+            pipeline.set(key, number)
+        try:
+            pipeline.execute()
+        except RedisError as error:
+            self._current[db] = next(self._nodes[db])
+            raise stator.IndeterminateError(str(error)) from error
+        self._possible.update((key, {number}) for key, number in writes)
+
+    def check(self, db: stator.Client) -> int:
+        for key, possible in self._possible.items():
+            if (actual := db.bucket(self.bucket).get(key).value) not in possible:
+                raise SoakError(f"{self.bucket}: {key} is {actual}, but must be one of {possible}")
+            self._possible[key] = {actual}
+        # Each node takes its turn, so that faults meet the clients.
+        self._current = {db: next(cycle) for db, cycle in self._nodes.items()}
+        return len(self._possible)
+
+
 class Counter(Workload):
     def __init__(self, bucket: str) -> None:
         super().__init__(bucket)
@@ -265,10 +338,72 @@ class Expiring(Workload):
         return count
 
 
-def create(db: stator.Client) -> list[Workload]:
+class Logins(Expiring):
+    """Expiring keys that are renewed, perhaps on one side of a split, until somebody signs out."""
+
+    RENEWED_TTL = 6 * TTL
+
+    def __init__(self, bucket: str) -> None:
+        super().__init__(bucket)
+        self._busy: set[str] = set()
+        self._settled: set[str] = set()
+        """The keys of the last check, which every node has."""
+        self._signed_out: set[str] = set()
+        self._sign_outs_in_doubt: set[str] = set()
+
+    def step(self, db: stator.Client, rng: random.Random) -> None:
+        with self._mutex:
+            idle = sorted(set(self._expiries) - self._busy - self._sign_outs_in_doubt)
+            key = rng.choice(idle) if idle and rng.random() < 0.7 else ""
+            self._busy.add(key)
+        try:
+            if not key:
+                super().step(db, rng)
+            elif key in self._settled and rng.random() < 0.2:
+                self.sign_out(db, key)
+            else:
+                self.renew(db, key)
+        finally:
+            self._busy.discard(key)
+
+    def sign_out(self, db: stator.Client, key: str) -> None:
+        self._expiries[key] = 0, self._expiries[key][1]
+        self._sign_outs_in_doubt.add(key)
+        db.bucket(self.bucket).delete(key)
+        self._signed_out.add(key)
+        self._sign_outs_in_doubt.remove(key)
+
+    def renew(self, db: stator.Client, key: str) -> None:
+        earliest, latest = self._expiries[key]
+        began = time.time()
+        has_expired = latest + 1 < began
+        try:
+            is_renewed = db.bucket(self.bucket).expire(key, self.RENEWED_TTL)
+        finally:
+            if not has_expired:
+                latest = time.time() + self.RENEWED_TTL
+                self._expiries[key] = earliest, latest
+        if is_renewed and has_expired:
+            raise SoakError(f"{self.bucket}: {key} was renewed after its expiry")
+        if is_renewed and key not in self._signed_out:
+            self._expiries[key] = began + self.RENEWED_TTL, latest
+
+    def check(self, db: stator.Client) -> int:
+        self._expiries.update(dict.fromkeys(self._signed_out, (0, 0)))
+        count = super().check(db)
+        self._settled = set(self._expiries)
+        self._signed_out.clear()
+        self._sign_outs_in_doubt.clear()
+        return count
+
+
+def create(redis_nodes: Mapping[stator.Client, Sequence[Redis]]) -> list[Workload]:
+    """Takes each region's client, with connections to the region's nodes."""
+    db = next(iter(redis_nodes))
     for bucket in ("sessions", "profiles"):
         db.bucket(bucket).configure(conflicts="lww")
     db.bucket("tokens").configure(ttl=TTL)
+    db.bucket("logins").configure(conflicts="lww", ttl=TTL)
     return [
         Objects("sessions"),
         Objects("strong.stock"),
@@ -280,4 +415,7 @@ def create(db: stator.Client) -> list[Workload]:
         Counter("likes"),
         StrongCounter("strong.tickets"),
         Expiring("tokens"),
+        Checkouts("baskets"),
+        Logins("logins"),
+        Pipelines(redis_nodes),
     ]
