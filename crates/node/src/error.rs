@@ -62,7 +62,7 @@ pub enum StartError {
     #[error("the store {} can't be used: {source}", path.display())]
     Store { path: PathBuf, source: StoreError },
     /// The store is damaged, and its readable part could not be kept.
-    #[error("the store {} is damaged, and its readable part could not be kept ({source}): if the disk is full, free as much space as the store uses; or move the store away to start with an empty one, which the other replicas refill", store.display())]
+    #[error("the store {} is damaged, and its readable part could not be kept ({source}): if the disk is full, free as much space as the store uses. If other nodes have replicas of all its data, you can instead move the store away, and they refill an empty one", store.display())]
     Salvage { store: PathBuf, source: StoreError },
     /// The store has lost data that no other replica has, and the keys are not known.
     #[error("the store in {path} is damaged: {reason}. No other replica has the lost data, and any object may be missing or outdated. Put the missing files back if you have them; otherwise run `stator accept-loss --data {argument}` to continue with the readable data", path = path.display(), argument = shell_path(path))]

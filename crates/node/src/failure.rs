@@ -37,8 +37,7 @@ impl Failure {
     pub(crate) fn fail_store(&self, error: &StoreError) {
         self.fail(format!(
             "the store failed: {error}; no more writes are acknowledged. Check the disk, then \
-             start the node again: it recovers from its log, and the other replicas refill what it \
-             can't read"
+             start the node again: it checks its store, and recovers by itself or names the next step"
         ));
     }
 

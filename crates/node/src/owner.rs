@@ -142,10 +142,10 @@ pub(crate) fn has_record(store: &dyn Store) -> bool {
     matches!(OwnerRecord::read(store), Ok(Some(_)))
 }
 
-/// Describes the damage to the owner record, if it has any.
-pub(crate) fn record_damage(store: &dyn Store) -> Option<String> {
-    let is_damaged = matches!(OwnerRecord::read(store), Err(StoreError::Corrupt { .. }));
-    is_damaged.then(|| "the block with the node's own records is damaged".to_owned())
+/// Whether [`claim`] would meet damage.
+pub(crate) fn has_damaged_records(store: &dyn Store) -> bool {
+    let result = OwnerRecord::read(store).and_then(|_| RunHistory::load(store));
+    matches!(result, Err(StoreError::Corrupt { .. } | StoreError::Damaged(_)))
 }
 
 /// Rewrites the owner record after an operator has accepted data loss. The latest record may be among the

@@ -19,7 +19,7 @@
 
 mod accept;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -37,6 +37,7 @@ use stator_store::{
 };
 
 pub use self::accept::{AcceptedLoss, accept_loss};
+use crate::clock::system_time;
 use crate::error::StartError;
 use crate::identity::{DataDir, Identity};
 use crate::owner;
@@ -127,11 +128,12 @@ pub(crate) fn salvage(
     let OpenedStore { store, gap, suspect_reason, needs_conversion, is_segment_missing, .. } =
         opened;
     let reason = gap.map(|gap| gap.to_string()).or(suspect_reason);
-    // Only scans make a store suspect, and a start reads the owner record before any.
-    let Some(reason) = reason.or_else(|| owner::record_damage(&*store)) else {
-        return Ok((store, None));
-    };
     let store_error = |source| StartError::Salvage { store: data_dir.store(), source };
+    let reason = match reason {
+        None => unnoticed_damage(&*store, loss).map_err(store_error)?,
+        known => known,
+    };
+    let Some(reason) = reason else { return Ok((store, None)) };
     let data_lost =
         || StartError::DataLost { path: data_dir.root().to_owned(), reason: reason.clone() };
     let records = readable_records(&*store).map_err(store_error)?;
@@ -184,24 +186,51 @@ pub(crate) fn salvage(
         drop(store);
         data_dir.finish_salvage(identity.store_boot)?
     };
-    let refilled = report.count(SalvageAction::Refill);
-    if report.count(SalvageAction::Quarantine) + report.count(SalvageAction::AcceptLoss) == 0 {
+    log_outcome(&report, &quarantine_path);
+    Ok((open_on_disk(&data_dir.store(), settings)?.store, Some(quarantine_path)))
+}
+
+/// Looks for damage in a store that no scan has made suspect. A start reads only the records that it needs first. An operator
+/// who accepts a loss expects one, so all keys are read then.
+fn unnoticed_damage(store: &dyn Store, loss: Loss) -> Result<Option<String>, StoreError> {
+    if owner::has_damaged_records(store) {
+        return Ok(Some("the block with the node's own records is damaged".to_owned()));
+    }
+    if loss == Loss::Accepted {
+        for keyspace in Keyspace::ALL {
+            if !has_readable_keys(store, keyspace, &full_range())? {
+                return Ok(Some("one of its blocks is damaged".to_owned()));
+            }
+        }
+    }
+    Ok(None)
+}
+
+fn log_outcome(report: &DamageReport, aside: &Path) {
+    let aside = aside.display();
+    let hints_lost = report.has_lost_hints();
+    if report.damaged.is_empty() {
         tracing::error!(
-            aside = %quarantine_path.display(), lost = report.damaged.len(), kept = report.intact.len(),
-            hints_lost = report.has_lost_hints(),
+            %aside, hints_lost,
+            "the store is damaged, but all of its objects were kept. The damaged files were set aside, \
+             and can be deleted. Check the disk"
+        );
+    } else if report.count(SalvageAction::Quarantine) + report.count(SalvageAction::AcceptLoss) == 0
+    {
+        tracing::error!(
+            %aside, lost = report.damaged.len(), kept = report.intact.len(), hints_lost,
             "the store is damaged: its readable part was kept, and the other replicas refill the \
              partitions that could not be read. The damaged files were set aside: delete them once the \
              node counts in reads again, unless other nodes have lost data too. Check the disk"
         );
     } else {
         tracing::error!(
-            aside = %quarantine_path.display(), refilled, hints_lost = report.has_lost_hints(),
+            %aside, refilled = report.count(SalvageAction::Refill), hints_lost,
             "the store is damaged: its readable part was kept. No other replica has the objects named \
              above, so requests for them fail until they are replaced or deleted, or dropped by \
              `stator accept-loss`. The damaged files were set aside; check the disk"
         );
     }
-    Ok((open_on_disk(&data_dir.store(), settings)?.store, Some(quarantine_path)))
 }
 
 /// Plans the repair in place.
@@ -437,23 +466,21 @@ fn copy_ranges(
 
 /// Copies the objects that a damaged block spans, but hasn't touched.
 fn copy_remains(store: &dyn Store, copy: &dyn Store, range: &KeyRange) -> Result<(), StoreError> {
-    let remains = store.remains(Keyspace::Objects, range)?;
-    let sieve = Sieve::new(&remains.doubtful);
+    let mut sieve =
+        Sieve::new(|key: &StoreKey| store.get_remaining(Keyspace::Objects, key.as_bytes()));
     let mut batch = Batch::new();
     let mut bytes = 0;
-    for key in remains.keys {
+    for key in store.remains(Keyspace::Objects, range)? {
         let key = StoreKey::from_bytes(key?).detached();
-        let record = match store.get(Keyspace::Objects, key.as_bytes()) {
-            Ok(None) => continue,
-            Err(StoreError::Corrupt { .. }) => None,
-            result => result?,
-        };
-        match sieve.sift(&key, record) {
+        match sieve.sift(&key)? {
             Sifted::Keep(record) => {
                 bytes += key.as_bytes().len() + record.len();
                 batch.put(Keyspace::Objects, key.as_bytes().clone(), record);
             }
-            Sifted::Quarantine => drop(mark_quarantined(&mut batch, &key)),
+            Sifted::Quarantine(lost) => {
+                bytes += lost.as_bytes().len();
+                mark_quarantined(&mut batch, &lost);
+            }
             Sifted::Drop => {}
         }
         if bytes >= MAX_BATCH_BYTES {
@@ -499,9 +526,10 @@ fn loss_record(
 ) -> Result<Batch, StoreError> {
     let mut rounds = Rounds::default();
     rounds.load(|_| true, store)?;
+    let now = system_time();
     let mut batch = Batch::new();
     for (partition, treatment) in &report.damaged {
-        treatment.record(*partition, &rounds, identity.store_boot, &mut batch);
+        treatment.record(*partition, &rounds, identity.store_boot, now, &mut batch);
     }
     if report.count(SalvageAction::AcceptLoss) > 0 {
         batch.append(owner::renew(store, identity)?);

@@ -44,4 +44,6 @@ pub use migration::{check_room_to_convert, convert, needs_conversion};
 pub use on_disk::{
     DiskSettings, OpenedStore, clear_suspect, exists_in, open_on_disk, release_spare,
 };
-pub use salvage::{copy_range, copy_readable, find_damage, has_readable_keys, is_readable};
+pub use salvage::{
+    copy_range, copy_readable, find_damage, find_damaged_values, has_readable_keys, is_readable,
+};

@@ -243,6 +243,10 @@ impl ReadStore for LogStore {
         self.engine.remains(&index_range(keyspace, range))
     }
 
+    fn get_remaining(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.engine.get_remaining(keyspace, key)
+    }
+
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.engine.get(keyspace, key)
     }

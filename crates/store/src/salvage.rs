@@ -62,6 +62,24 @@ pub fn find_damage(
     Ok(damage)
 }
 
+/// Reads all of a range whose keys are readable, and returns those with damaged values.
+pub fn find_damaged_values(
+    store: &dyn ReadStore,
+    keyspace: Keyspace,
+    range: &KeyRange,
+) -> Result<Vec<Bytes>, StoreError> {
+    let mut damaged_keys = Vec::new();
+    for page in pages(store, keyspace, range.clone()) {
+        for ScanItem { key, value } in page? {
+            match value {
+                Err(StoreError::Corrupt { .. }) => damaged_keys.push(key),
+                result => drop(result?),
+            }
+        }
+    }
+    Ok(damaged_keys)
+}
+
 /// Copies a range that [`is_readable`] to another store. The copy is durable after that store's next sync.
 pub fn copy_range(
     from: &dyn ReadStore,

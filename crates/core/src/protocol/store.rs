@@ -300,17 +300,18 @@ pub trait ReadStore {
 
     /// The keys of a range that can't be scanned, as far as the engine can still list them.
     fn remains(&self, _keyspace: Keyspace, _range: &KeyRange) -> Result<Remains, StoreError> {
-        Ok(Remains { keys: Box::new(std::iter::empty()), doubtful: Vec::new() })
+        Ok(Box::new(std::iter::empty()))
+    }
+
+    /// Like [`Self::get`], but if nothing at all is known about some lost keys, this one is taken not to be among them.
+    fn get_remaining(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.get(keyspace, key)
     }
 }
 
-/// The keys that intact blocks have within the range of damaged ones.
-pub struct Remains {
-    /// Some may be deleted. [`ReadStore::get`] has their current values, or fails.
-    pub keys: Box<dyn Iterator<Item = Result<Bytes, StoreError>>>,
-    /// The keys that a damaged block may have too, and the bounds of such blocks.
-    pub doubtful: Vec<Bytes>,
-}
+/// The keys that intact blocks have within the range of damaged ones. Some may be deleted: [`ReadStore::get_remaining`]
+/// has their values, or fails.
+pub type Remains = Box<dyn Iterator<Item = Result<Bytes, StoreError>>>;
 
 /// Approximate byte limit of [`scan_page`].
 pub(crate) const PAGE_BYTES: usize = 4 << 20;

@@ -14,9 +14,9 @@ use crate::protocol::store::{KeyRange, ReadStore};
 use crate::token::{Partition, Token};
 
 const LOST_VALUE: &str = "its value was lost on disk, and there is no other replica: replace or delete it without a \
-    condition, or stop the node and run `stator accept-loss` to drop all lost objects";
+    condition (through Redis, SET it first), or stop the node and run `stator accept-loss` to drop all lost objects";
 const LOST_MEMBER: &str = "a member was lost on disk, and there is no other replica: replace or delete the whole \
-    object, or stop the node and run `stator accept-loss` to drop all lost objects";
+    object (through Redis, SET it first), or stop the node and run `stator accept-loss` to drop all lost objects";
 const LOST_KEY: &str = "the listing would lack an object that was lost on disk, and there is no other replica: \
     replace or delete the objects that the node's log names, or stop the node and run `stator accept-loss` to drop them";
 

@@ -82,11 +82,19 @@ impl Rounds {
 
     /// Raises a partition's round above every ballot that its sole owner may have lost, so that no strong key
     /// version is issued twice. A previous increase may itself have been lost, so the round also scales with
-    /// the store's last boot number, which is recorded elsewhere.
-    pub(super) fn skip_lost(&self, batch: &mut Batch, partition: Partition, boot: BootNumber) {
+    /// the store's last boot number, which is recorded elsewhere. A restore's increase may have been lost too, so
+    /// it is at least the current time.
+    pub(super) fn skip_lost(
+        &self,
+        batch: &mut Batch,
+        partition: Partition,
+        boot: BootNumber,
+        now: WallTime,
+    ) {
         let entry = self.entry(partition);
         let above_known = entry.round.0.saturating_add(MAX_BALLOT_LEAD);
-        let round = CollectRound(above_known.max(boot.0.saturating_mul(MAX_BALLOT_LEAD)));
+        let above_earlier_boots = boot.0.saturating_mul(MAX_BALLOT_LEAD);
+        let round = CollectRound(above_known.max(above_earlier_boots)).max(round_at(now));
         batch.put(
             Keyspace::Meta,
             entry_key(partition),

@@ -6,15 +6,15 @@
 //! | values of known keys | refilled | kept; these keys are quarantined |
 //! | unknown keys | refilled | kept, but only once an operator has accepted the loss |
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 
 use super::readable::mark_partitions_lost;
 use super::{Rounds, StoreKey, decode_record, delete_snapshot};
 use crate::identity::{BootNumber, NodeId};
-use crate::protocol::store::Batch;
+use crate::object::ObjectKey;
+use crate::protocol::store::{Batch, StoreError};
 use crate::ring::Ring;
+use crate::time::WallTime;
 use crate::token::Partition;
 
 /// The extent of unreadable data, from least to most severe.
@@ -90,6 +90,7 @@ impl SalvageAction {
         partition: Partition,
         rounds: &Rounds,
         boot: BootNumber,
+        now: WallTime,
         batch: &mut Batch,
     ) {
         match self {
@@ -99,55 +100,65 @@ impl SalvageAction {
             Self::Quarantine => delete_snapshot(batch, partition),
             Self::AcceptLoss => {
                 delete_snapshot(batch, partition);
-                rounds.skip_lost(batch, partition, boot);
+                rounds.skip_lost(batch, partition, boot, now);
             }
         }
     }
 }
 
 /// Decides about the rows that a sole owner can still list within the range of damaged blocks.
-#[derive(Debug)]
-pub struct Sieve {
-    /// The objects that may have had rows in such a block.
-    doubtful: BTreeSet<[u8; 8]>,
+pub struct Sieve<Read> {
+    /// Gets a row's current record. It fails if a damaged block may have a newer one.
+    read: Read,
+    /// The head of the last member, and whether it is lost. Each read of a bad sector can take seconds.
+    last_head: Option<(StoreKey, bool)>,
 }
 
 /// The fate of a row in a [`Sieve`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Sifted {
     Keep(Bytes),
-    /// The row is lost, and the operator learns its name.
-    Quarantine,
+    /// This row is lost, and the operator learns its name.
+    Quarantine(StoreKey),
     Drop,
 }
 
-impl Sieve {
-    /// Takes [`crate::protocol::store::Remains::doubtful`].
-    pub fn new(doubtful: &[Bytes]) -> Self {
-        Self { doubtful: doubtful.iter().filter_map(|key| object_prefix(key)).collect() }
+impl<Read: FnMut(&StoreKey) -> Result<Option<Bytes>, StoreError>> Sieve<Read> {
+    pub const fn new(read: Read) -> Self {
+        Self { read, last_head: None }
     }
 
-    /// A set or map that may lack members is dropped whole, since a restore would keep an incomplete one. `record` is `None`
-    /// if it can't be read.
-    pub fn sift(&self, key: &StoreKey, record: Option<Bytes>) -> Sifted {
-        if object_prefix(key.as_bytes()).is_some_and(|prefix| !self.doubtful.contains(&prefix)) {
-            return record.map_or(Sifted::Quarantine, Sifted::Keep);
-        }
+    /// A lost member costs only itself. A lost head costs all members, since it alone tells which of them were deleted.
+    pub fn sift(&mut self, key: &StoreKey) -> Result<Sifted, StoreError> {
+        let record = match (self.read)(key) {
+            Ok(None) => return Ok(Sifted::Drop),
+            Err(StoreError::Corrupt { .. }) => None,
+            result => result?,
+        };
         let decoded = record.as_ref().and_then(|record| decode_record(key, record).ok());
-        let name =
-            decoded.as_ref().map(|(name, _)| name.clone()).or_else(|| key.object_key().ok()?);
-        if name.is_some_and(|name| name.is_member()) {
-            return Sifted::Drop;
+        let name = decoded.map(|(name, _)| name).or_else(|| key.object_key().ok()?);
+        if let Some(member) = name.filter(ObjectKey::is_member) {
+            let head = member.head().store_key().clone();
+            if self.is_lost(&head)? {
+                return Ok(Sifted::Quarantine(head));
+            }
         }
-        let state = decoded.and_then(|(_, state)| state.decode().ok());
-        let is_whole = state.is_some_and(|state| !state.may_have_members());
-        record.filter(|_| is_whole).map_or(Sifted::Quarantine, Sifted::Keep)
+        Ok(record.map_or_else(|| Sifted::Quarantine(key.clone()), Sifted::Keep))
     }
-}
 
-/// The upper half of the token, which an object shares with its members. A block's bound has it if it lies between two of them.
-fn object_prefix(key: &[u8]) -> Option<[u8; 8]> {
-    key.first_chunk().copied()
+    fn is_lost(&mut self, head: &StoreKey) -> Result<bool, StoreError> {
+        if let Some((_, is_lost)) = self.last_head.as_ref().filter(|(last, _)| last == head) {
+            return Ok(*is_lost);
+        }
+        let is_lost = match (self.read)(head) {
+            // A block that was lost with its filter leaves no trace of the head.
+            Ok(record) => record.is_none(),
+            Err(StoreError::Corrupt { .. }) => true,
+            Err(error) => return Err(error),
+        };
+        self.last_head = Some((head.clone(), is_lost));
+        Ok(is_lost)
+    }
 }
 
 #[cfg(test)]

@@ -5,8 +5,10 @@ use std::path::{Path, PathBuf};
 
 use stator_core::protocol::store::{Batch, Keyspace, Store, StoreError};
 use stator_core::replica::salvage::Ownership;
-use stator_core::replica::{change_log_rows, drop_lost_objects, key_index_rows};
-use stator_store::DiskSettings;
+use stator_core::replica::{
+    StoreKey, change_log_rows, drop_lost_objects, key_index_rows, mark_quarantined,
+};
+use stator_store::{DiskSettings, find_damaged_values};
 
 use super::{Loss, ownership, salvage};
 use crate::error::StartError;
@@ -40,9 +42,32 @@ pub fn accept_loss(path: &Path) -> Result<AcceptedLoss, StartError> {
     let opened = open_claimed(&data_dir, &identity, &settings)?;
     let (store, quarantine_path) =
         salvage(opened, Loss::Accepted, &settings, &data_dir, &identity)?;
-    let dropped = drop_lost(&*store, ownership);
-    let dropped = dropped.map_err(|source| StartError::Store { path: data_dir.store(), source })?;
+    let store_error = |source| StartError::Store { path: data_dir.store(), source };
+    // A copy has read all values already.
+    if quarantine_path.is_none() {
+        quarantine_damaged_values(&*store, ownership).map_err(store_error)?;
+    }
+    let dropped = drop_lost(&*store, ownership).map_err(store_error)?;
     Ok(AcceptedLoss { quarantine_path, dropped })
+}
+
+/// Finds the lost values that no request has met yet, which would otherwise take another stop.
+pub(super) fn quarantine_damaged_values(
+    store: &dyn Store,
+    ownership: Ownership<'_>,
+) -> Result<(), StoreError> {
+    let partitions = ownership.ring.partitions;
+    for partition in partitions.all().filter(|partition| ownership.is_sole_owner(*partition)) {
+        let (first, last) = partitions.range_of(partition);
+        let mut batch = Batch::new();
+        for key in find_damaged_values(store, Keyspace::Objects, &StoreKey::range(first, last))? {
+            mark_quarantined(&mut batch, &StoreKey::from_bytes(key));
+        }
+        if !batch.is_empty() {
+            store.write(&[batch])?;
+        }
+    }
+    Ok(())
 }
 
 fn drop_lost(store: &dyn Store, ownership: Ownership<'_>) -> Result<Vec<String>, StoreError> {

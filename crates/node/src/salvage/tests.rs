@@ -3,9 +3,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use stator_core::identity::{BootNonce, ClusterId, NodeId};
+use stator_core::identity::{BootNonce, BootNumber, ClusterId, NodeId};
 use stator_core::lifecycle::Databases;
 use stator_core::membership::facts::Facts;
+use stator_core::protocol::mark::RunHistory;
 use stator_core::protocol::store::{ReadStore, ScanItem};
 use stator_core::replica::quarantine_row;
 use stator_core::ring::{Region, Ring, RingCache, RingVersion};
@@ -196,6 +197,16 @@ fn walk_files(dir: &Path) -> Vec<PathBuf> {
     entries.flat_map(|path| if path.is_dir() { walk_files(&path) } else { vec![path] }).collect()
 }
 
+fn flip_bit_in_any_file(dir: &Path, value: &[u8]) {
+    for path in walk_files(dir) {
+        let mut content = fs::read(&path).expect("readable");
+        if let Some(offset) = content.windows(value.len()).position(|window| window == value) {
+            content[offset] ^= 0x10;
+            fs::write(path, content).expect("written");
+        }
+    }
+}
+
 fn all_keys(store: &dyn Store, keyspace: Keyspace) -> Vec<Bytes> {
     let items = store.scan(keyspace, &full_range(), usize::MAX).expect("whole");
     let key = |item: ScanItem| {
@@ -233,7 +244,7 @@ fn damaged_collection_keeps_members_on_both_sides() {
 }
 
 #[test]
-fn sole_owner_drops_damaged_collection_whole() {
+fn sole_owner_keeps_the_readable_members_of_a_damaged_collection() {
     let (fixture, mut ring, mut report) = (Fixture::new(), ring(), DamageReport::default());
     fixture.damage("objects", DENSE_PARTITION);
     ring.table[DENSE_PARTITION.index()] = vec![ME];
@@ -244,8 +255,8 @@ fn sole_owner_drops_damaged_collection_whole() {
     let copy = open_on_disk(&fixture.root.path().join("copy"), &settings()).expect("opens").store;
     copy_ranges(&*store, &*copy, &report).expect("copied");
     let kept = all_keys(&*copy, Keyspace::Objects);
-    assert!((0..PER_PARTITION).all(|index| !kept.contains(&token_key(DENSE_PARTITION, index))));
-    assert!(kept.len() as u64 >= TOTAL_OBJECTS - 2 * PER_PARTITION, "{} are kept", kept.len());
+    assert!(!kept.contains(&token_key(DENSE_PARTITION, PER_PARTITION / 2)));
+    assert!(kept.len() as u64 > TOTAL_OBJECTS - PER_PARTITION / 2, "{} are kept", kept.len());
 }
 
 /// The only block of the newest table spans nearly all objects.
@@ -273,16 +284,32 @@ fn sole_owner_keeps_the_objects_that_a_damaged_block_only_spans() {
     let store = result.expect("salvaged").0;
     let kept = all_keys(&*store, Keyspace::Objects);
     assert!(replaced.iter().all(|key| !kept.contains(key)), "an old value shows through");
-    // One false positive of the filter costs the whole collection.
-    let is_lost = |index: &u64| !kept.contains(&token_key(DENSE_PARTITION, *index));
-    let lost_members = (0..PER_PARTITION).filter(is_lost).count() as u64;
-    assert!([0, PER_PARTITION].contains(&lost_members), "{lost_members} members are lost");
-    let lost = TOTAL_OBJECTS - kept.len() as u64 - lost_members;
-    assert!(lost < TOTAL_OBJECTS / 50, "{lost} objects are lost");
+    let lost = TOTAL_OBJECTS - kept.len() as u64;
+    assert!(lost < TOTAL_OBJECTS / 20, "{lost} objects are lost");
     let records = all_keys(&*store, Keyspace::Meta);
     for key in replaced {
         assert!(records.contains(&quarantine_row(&StoreKey::from_bytes(key))), "it is not named");
     }
+}
+
+/// One bad sector takes all of a small table, which spans nearly all objects.
+#[test]
+fn sole_owner_keeps_the_older_objects_if_a_filter_is_lost_with_its_block() {
+    let mut fixture = Fixture::new();
+    fixture.become_sole_owner();
+    let newer = value("objects", DAMAGED_PARTITION, PER_PARTITION);
+    let mut record = Batch::new();
+    for number in [1, 14] {
+        record.put(Keyspace::Objects, token_key(Partition::new(number), 7), newer.clone());
+    }
+    fixture.flush(record);
+    for (table, content, _) in fixture.tables_with(&newer) {
+        fs::write(table, vec![0; content.len()]).expect("written");
+    }
+    let opened = fixture.open();
+    let result = salvage(opened, Loss::Accepted, &settings(), &fixture.data_dir, &fixture.identity);
+    let kept = all_keys(&*result.expect("salvaged").0, Keyspace::Objects);
+    assert_eq!(kept.len() as u64, TOTAL_OBJECTS);
 }
 
 #[test]
@@ -364,6 +391,49 @@ fn damaged_owner_record_is_salvaged_although_no_scan_has_met_it() {
     let store = run(Loss::Accepted).expect("salvaged").0;
     assert!(owner::has_record(&*store));
     assert_eq!(all_keys(&*store, Keyspace::Objects).len() as u64, TOTAL_OBJECTS);
+}
+
+#[test]
+fn damaged_run_history_is_salvaged_by_the_first_start() {
+    let fixture = Fixture::new();
+    let mut record = Batch::new();
+    RunHistory::default().start_run(BootNumber(u64::from_be_bytes(*b"one boot")), &mut record);
+    fixture.flush(record);
+    fixture.flip_bit(b"one boot");
+    let opened = fixture.open();
+    let result =
+        salvage(opened, Loss::NotAccepted, &settings(), &fixture.data_dir, &fixture.identity);
+    RunHistory::load(&*result.expect("salvaged").0).expect("the damage is gone");
+}
+
+#[test]
+fn accepting_a_loss_finds_a_block_that_no_scan_has_met() {
+    let mut fixture = Fixture::new();
+    fixture.become_sole_owner();
+    fixture.flip_bit(&value("objects", DAMAGED_PARTITION, PER_PARTITION / 2));
+    let opened = fixture.open();
+    assert_eq!(opened.suspect_reason, None);
+    let result = salvage(opened, Loss::Accepted, &settings(), &fixture.data_dir, &fixture.identity);
+    count_salvaged_objects(&*result.expect("salvaged").0);
+}
+
+#[test]
+fn accepting_a_loss_finds_a_value_that_no_read_has_met() {
+    let mut fixture = Fixture::new();
+    fixture.become_sole_owner();
+    let key = token_key(DAMAGED_PARTITION, 0);
+    let mut batch = Batch::new();
+    batch.put(Keyspace::Objects, key.clone(), b"large value".repeat(100).into());
+    let store = fixture.open().store;
+    store.write(&[batch]).and_then(|()| store.sync()).expect("written");
+    drop(store);
+    fixture.flush(Batch::new());
+    flip_bit_in_any_file(&fixture.data_dir.store(), b"large value");
+    let store = fixture.open().store;
+    let ownership = ownership(&fixture.identity).expect("it has a ring");
+    accept::quarantine_damaged_values(&*store, ownership).expect("all keys are readable");
+    let row = quarantine_row(&StoreKey::from_bytes(key));
+    assert!(all_keys(&*store, Keyspace::Meta).contains(&row));
 }
 
 #[test]
@@ -468,14 +538,7 @@ fn damaged_hint_spares_others_with_its_token() {
         store.write(&[batch]).and_then(|()| store.sync()).expect("written");
     }
     drop(store);
-    let damaged = hint(1);
-    for path in walk_files(dir.path()) {
-        let mut content = fs::read(&path).expect("readable");
-        if let Some(offset) = content.windows(damaged.len()).position(|window| window == damaged) {
-            content[offset] ^= 0x10;
-            fs::write(path, content).expect("written");
-        }
-    }
+    flip_bit_in_any_file(dir.path(), &hint(1));
     let (opened, copy, mut report) = (open("store"), open("copy").store, DamageReport::default());
     assert_eq!(opened.suspect_reason, None);
     let ownership = Ownership { me: ME, ring: &ring(), previous: None };

@@ -9,7 +9,7 @@ use stator_core::protocol::store::{
     ValueFilter,
 };
 
-use super::Engine;
+use super::{Engine, View};
 use crate::disk::read_pipelined;
 use crate::index::{Entry, MergeIter, index_key};
 use crate::log::{Change, Location};
@@ -39,15 +39,28 @@ impl Engine {
         self.lookup(keyspace, key).map(Lookup::into_value)
     }
 
+    /// The value that a sole owner keeps once an operator has accepted a loss. It may be outdated.
+    pub(crate) fn get_remaining(
+        &self,
+        keyspace: Keyspace,
+        key: &[u8],
+    ) -> Result<Option<Bytes>, StoreError> {
+        let find = |view: &View, key: &[u8]| match view.get_from_memtables(key) {
+            None => view.tables.get_remaining(key),
+            entry => Ok(entry),
+        };
+        self.lookup_with(keyspace, key, false, find).map(Lookup::into_value)
+    }
+
     pub(crate) fn get_summarized(&self, key: &[u8]) -> Result<Option<Summarized>, StoreError> {
-        Ok(match self.lookup_with(Keyspace::Objects, key, true)? {
+        Ok(match self.lookup_with(Keyspace::Objects, key, true, View::get)? {
             Lookup::Summary(summary) => Some(Summarized::Summary(summary)),
             lookup => lookup.into_value().map(Summarized::Value),
         })
     }
 
     pub(crate) fn lookup(&self, keyspace: Keyspace, key: &[u8]) -> Result<Lookup, StoreError> {
-        self.lookup_with(keyspace, key, false)
+        self.lookup_with(keyspace, key, false, View::get)
     }
 
     fn lookup_with(
@@ -55,13 +68,14 @@ impl Engine {
         keyspace: Keyspace,
         key: &[u8],
         accepts_summary: bool,
+        find: impl Fn(&View, &[u8]) -> io::Result<Option<Entry>>,
     ) -> Result<Lookup, StoreError> {
         limits::check_key(key)?;
         let index_key = index_key(keyspace, key);
         let mut last_location = None;
         loop {
-            let entry =
-                self.view().get(&index_key).map_err(|error| read_error(keyspace, key, &error))?;
+            let entry = find(&self.view(), &index_key)
+                .map_err(|error| read_error(keyspace, key, &error))?;
             let location = match entry {
                 None => return Ok(Lookup::Absent),
                 Some(Entry::Deleted) => return Ok(Lookup::Deleted),

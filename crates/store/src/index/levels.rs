@@ -101,6 +101,12 @@ impl Levels {
         Ok(None)
     }
 
+    /// Like [`Self::get`], but passes over the blocks that were lost together with their filter.
+    pub(crate) fn get_remaining(&self, key: &[u8]) -> io::Result<Option<Entry>> {
+        let mut entries = self.candidates(key).map(|table| table.get_remaining(key));
+        entries.find_map(Result::transpose).transpose()
+    }
+
     /// Returns one iterator per sorted run, starting at `from`, newest first.
     pub(crate) fn entries(&self, from: &[u8]) -> Vec<Entries> {
         let Some((level0, deeper)) = self.levels.split_first() else { return Vec::new() };

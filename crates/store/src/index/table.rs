@@ -219,6 +219,12 @@ impl Table {
             .and_then(|(entry_key, entry)| (entry_key == key).then_some(entry)))
     }
 
+    /// Like [`Self::get`], but the block that stands for those which [`rebuild`] has not found counts as empty.
+    pub(crate) fn get_remaining(&self, key: &[u8]) -> io::Result<Option<Entry>> {
+        let is_lost = self.has_lost_blocks() && self.find_block(key) + 1 == self.blocks.len();
+        if is_lost { Ok(None) } else { self.get(key) }
+    }
+
     /// Iterates over the entries starting at `from`, reading one block at a time.
     pub(crate) fn entries(self: &Arc<Self>, from: &[u8]) -> Entries {
         let table = Arc::clone(self);
@@ -274,23 +280,20 @@ impl Table {
         }))
     }
 
-    /// The key ranges of the unreadable blocks, among those that overlap `keys` and pass the `filter`.
-    pub(crate) fn damaged_blocks(
-        &self,
-        keys: &Range<Bytes>,
-        filter: impl Fn(&RangeInclusive<&[u8]>) -> bool,
-    ) -> io::Result<Vec<RangeInclusive<&[u8]>>> {
-        let indexes = self.find_block(&keys.start)..self.blocks.len();
-        let blocks = indexes.map(|index| (index, self.block_keys(index)));
-        let overlapping = blocks.take_while(|(_, block)| *block.start() < &keys.end[..]);
-        let mut damaged = Vec::new();
-        for (index, block) in overlapping.filter(|(_, block)| filter(block)) {
+    /// Whether an unreadable block spans all of `keys`.
+    pub(crate) fn is_within_damage(&self, keys: &Range<Bytes>) -> io::Result<bool> {
+        let spans = |index: &usize| {
+            let block = self.block_keys(*index);
+            *block.start() <= &keys.start[..] && &keys.end[..] <= *block.end()
+        };
+        // A key that is one block's upper bound is also the next one's lower bound.
+        for index in (self.find_block(&keys.start)..self.blocks.len()).take(2).filter(spans) {
             match self.read_block(index) {
-                Err(error) if is_damage(&error) => damaged.push(block),
+                Err(error) if is_damage(&error) => return Ok(true),
                 result => drop(result?),
             }
         }
-        Ok(damaged)
+        Ok(false)
     }
 
     /// Iterates over the entries of each block, at the given indexes.

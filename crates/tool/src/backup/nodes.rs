@@ -297,6 +297,12 @@ impl ClusterView {
         name_list(nodes.iter().map(name))
     }
 
+    /// Whether a node has set damaged objects aside.
+    pub(crate) fn has_damage(&self, node: NodeId) -> bool {
+        let replicas = self.nodes.get(&node).map(|node| &node.document.partitions);
+        replicas.into_iter().flatten().any(|replica| replica.set_aside > 0)
+    }
+
     /// Explains why `nodes` could not be read. An empty set means that none of a partition's owners
     /// responded.
     pub(crate) fn explain_missing(&self, nodes: &BTreeSet<NodeId>) -> String {
@@ -305,12 +311,16 @@ impl ClusterView {
         }
         let (behind, down): (BTreeSet<NodeId>, _) =
             nodes.iter().partition(|node| self.nodes.contains_key(node));
+        let (damaged, behind): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
+            behind.into_iter().partition(|node| self.has_damage(*node));
         let verb = if behind.len() == 1 { "is" } else { "are" };
         let is_moving = self.nodes.values().any(|node| node.document.misplaced_hints);
         let state =
             if is_moving { "waiting for a ring change to end" } else { "not in sync or too slow" };
         let causes = [
             (!down.is_empty()).then(|| format!("{} can't be reached", self.format_names(&down))),
+            (!damaged.is_empty())
+                .then(|| format!("objects are damaged on {}", self.format_names(&damaged))),
             (!behind.is_empty()).then(|| format!("{} {verb} {state}", self.format_names(&behind))),
         ];
         causes.into_iter().flatten().collect::<Vec<_>>().join(", and ")

@@ -228,13 +228,23 @@ fn incomplete_error(missing: &BTreeMap<u32, BTreeSet<NodeId>>, snapshot: &Cluste
     let numbers = ranges(&missing.keys().copied().collect::<Vec<_>>());
     let nodes: BTreeSet<NodeId> = missing.values().flatten().copied().collect();
     let noun = if missing.len() == 1 { "partition" } else { "partitions" };
+    let remedy = if !nodes.is_empty() && nodes.iter().all(|node| snapshot.has_damage(*node)) {
+        "wait until other replicas have repaired them. If there are none, replace or delete the objects that the \
+         node's log names, or stop it and run `stator accept-loss`. Then"
+    } else {
+        "start these nodes, or remove them from the cluster, and"
+    };
     Failure::new(format!(
         "too few copies could be read of {noun} {numbers}: {}",
         snapshot.explain_missing(&nodes)
     ))
     .with_advice(format!(
-        "start these nodes, or remove them from the cluster, and run the backup again: what was copied is kept{}",
-        if nodes.is_disjoint(&snapshot.survey.distant) { "" } else { ". To read only one region, use --region" }
+        "{remedy} run the backup again: what was copied is kept{}",
+        if nodes.is_disjoint(&snapshot.survey.distant) {
+            ""
+        } else {
+            ". To read only one region, use --region"
+        }
     ))
 }
 

@@ -1,12 +1,9 @@
 use super::super::rounds::MAX_BALLOT_LEAD;
 use super::super::{decode_entry, entry_key};
 use super::*;
-use crate::identity::ActorId;
-use crate::object::{Cell, ConflictRule, Container, Entry, ObjectKey, ObjectState};
-use crate::protocol::store::WriteOp;
+use crate::object::{Container, ObjectState};
+use crate::protocol::store::{Keyspace, WriteOp};
 use crate::ring::tests::single_partition_ring;
-use crate::time::Stamp;
-use crate::version::Dot;
 
 const PARTITION: Partition = Partition::new(0);
 const ME: NodeId = NodeId::new(1);
@@ -38,12 +35,13 @@ fn partition_is_dropped_only_if_replicated() {
 
 #[test]
 fn accepted_loss_skips_versions_without_round_record() {
-    let round_after = |boot| {
+    let round_after = |boot, millis| {
         let mut batch = Batch::new();
         SalvageAction::AcceptLoss.record(
             PARTITION,
             &Rounds::default(),
             BootNumber(boot),
+            WallTime::from_millis(millis),
             &mut batch,
         );
         let entry = batch.into_ops().into_iter().find_map(|op| match op {
@@ -54,35 +52,39 @@ fn accepted_loss_skips_versions_without_round_record() {
         });
         entry.expect("the round is written").1.round.0
     };
-    assert!(round_after(1) >= MAX_BALLOT_LEAD);
-    assert!(round_after(2) >= round_after(1) + MAX_BALLOT_LEAD);
+    assert!(round_after(1, 0) >= MAX_BALLOT_LEAD);
+    assert!(round_after(2, 0) >= round_after(1, 0) + MAX_BALLOT_LEAD);
+    // Each restore of a backup adds about one lead.
+    let in_2027 = 1_800_000_000_000;
+    assert!(round_after(1, in_2027) > 1_000 * MAX_BALLOT_LEAD);
 }
 
 #[test]
-fn sieve_drops_a_doubtful_collection_whole_and_keeps_other_rows() {
+fn sieve_drops_readable_members_only_with_their_head() {
     let name = |text| ObjectKey::from_names("bucket", text).expect("the names are short");
-    let plain = ObjectState::default().encode();
-    let mut head = ObjectState::default();
-    let stamp = Stamp::from_bits(1);
-    let dot = Dot { actor: ActorId::new(1), counter: 1 };
-    head.begin_typed_write(ConflictRule::Siblings, dot);
-    let cell = Cell::Head(Container::Set);
-    head.add_entry(Entry { dot, stamp, since: stamp, tie: 0, slot: None, cell });
-    let head = head.encode();
-    let member = |set, member| name(set).member_key(Container::Set, member);
-    let doubtful = [member("torn", b"a"), name("rewritten"), name("lost")];
-    let sieve = Sieve::new(&doubtful.map(|key| key.store_key().as_bytes().clone()));
+    let row = |text| name(text).store_key().clone();
+    let member = |set, member| name(set).member_key(Container::Set, member).store_key().clone();
+    let record = ObjectState::default().encode();
+    let unreadable = [member("torn", b"a"), row("headless"), member("headless", b"a"), row("lost")];
+    let mut sieve = Sieve::new(|key: &StoreKey| match key {
+        _ if unreadable.contains(key) => {
+            Err(StoreError::Corrupt { keyspace: Keyspace::Objects, key: String::new() })
+        }
+        _ if *key == row("deleted") => Ok(None),
+        _ => Ok(Some(record.clone())),
+    });
     let rows = [
-        (name("torn"), Some(&head), Sifted::Quarantine),
-        (member("torn", b"a"), None, Sifted::Drop),
-        (member("torn", b"b"), Some(&plain), Sifted::Drop),
-        (name("whole"), Some(&head), Sifted::Keep(head.clone())),
-        (member("whole", b"a"), Some(&plain), Sifted::Keep(plain.clone())),
-        (name("rewritten"), Some(&plain), Sifted::Keep(plain.clone())),
-        (name("lost"), None, Sifted::Quarantine),
-        (name("damaged value"), None, Sifted::Quarantine),
+        (row("torn"), Sifted::Keep(record.clone())),
+        (member("torn", b"a"), Sifted::Quarantine(member("torn", b"a"))),
+        (member("torn", b"b"), Sifted::Keep(record.clone())),
+        (member("headless", b"a"), Sifted::Quarantine(row("headless"))),
+        (member("headless", b"b"), Sifted::Quarantine(row("headless"))),
+        (member("whole", b"a"), Sifted::Keep(record.clone())),
+        (member("deleted", b"a"), Sifted::Quarantine(row("deleted"))),
+        (row("lost"), Sifted::Quarantine(row("lost"))),
+        (row("deleted"), Sifted::Drop),
     ];
-    for (key, record, expected) in rows {
-        assert_eq!(sieve.sift(key.store_key(), record.cloned()), expected, "{key}");
+    for (key, expected) in rows {
+        assert_eq!(sieve.sift(&key).expect("it has no other errors"), expected, "{key:?}");
     }
 }
