@@ -85,6 +85,7 @@ pub(crate) enum BackupCommand {
 
 /// `stator restore`.
 #[derive(Args, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(crate) struct RestoreArgs {
     /// The folder with the backups, or s3://BUCKET/FOLDER
     pub(crate) target: String,
@@ -101,6 +102,10 @@ pub(crate) struct RestoreArgs {
     /// Like --replace, but also delete keys created in the backup's buckets since it was taken
     #[arg(long)]
     pub(crate) delete: bool,
+    /// Also add missing members to existing sets and maps, including those removed since the backup. Strong keys
+    /// are kept as they are
+    #[arg(long, conflicts_with_all = ["replace", "delete"])]
+    pub(crate) add_members: bool,
     /// Restore one bucket under this name
     #[arg(long, value_name = "BUCKET", requires = "only")]
     pub(crate) into: Option<OsString>,

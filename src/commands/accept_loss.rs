@@ -14,21 +14,17 @@ pub(super) fn run(data: &Path) -> CommandResult {
     for name in &dropped {
         line(&format!("dropped {name}"))?;
     }
-    if !dropped.is_empty() {
-        line(
-            "A restore brings back the dropped objects, but keeps a set or map that has lost only a member. Restore that one --into another bucket, and copy the member from there.",
-        )?;
-    }
-    if let Some(quarantine_dir) = &quarantine_path {
+    if let Some(aside) = &quarantine_path {
         line(&format!(
-            "Kept all readable data, except near damaged blocks: a set or map with one is dropped whole. The damaged store is now {}: delete it once you no longer need it.",
-            quarantine_dir.display()
+            "Kept all other readable data. The names of some lost writes are unknown, so other objects and members may be missing, outdated or back after a delete. The damaged store is now {}: delete it once you no longer need it.",
+            aside.display()
         ))?;
     }
     if quarantine_path.is_none() && dropped.is_empty() {
-        line("Nothing is known to be lost, so nothing was changed.")?;
+        line("Nothing is known to be lost, and all data is readable, so nothing was changed.")?;
     } else {
         line("The loss is accepted: start the node.")?;
+        line("If you have a backup, `stator restore TARGET --add-members` then fills the gaps.")?;
     }
     Ok(Exit::Success)
 }

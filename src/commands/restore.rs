@@ -48,6 +48,7 @@ pub(super) async fn run(mut args: RestoreArgs) -> CommandResult {
         writer: Writer::new(if args.dry_run { cluster } else { cluster.with_confirmed_reads() }),
         overwrite: args.replace || args.delete,
         deletes: args.delete,
+        adds_members: args.add_members,
         jobs: args.jobs.get(),
         bucket_renames,
         dry_run: args.dry_run.then_some(if args.connection.json {
@@ -132,6 +133,7 @@ fn warn(warnings: impl IntoIterator<Item = impl std::fmt::Display>) {
 const fn verb(action: Action) -> &'static str {
     match action {
         Action::Create => "create",
+        Action::Extend => "extend",
         Action::Replace => "replace",
         Action::Delete => "delete",
     }

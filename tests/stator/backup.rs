@@ -270,6 +270,16 @@ fn sets_and_maps_round_trip_with_exact_scores() {
         let response = other.send(&Request::get(format!("/v1/kv/b/{key}")));
         assert_eq!(String::from_utf8_lossy(&response.body), value);
     }
+
+    let removal = Request::new("POST", "/v1/kv/b/set").body(r#"{"remove":["a"]}"#);
+    assert!(other.send(&removal).status < 300);
+    let plan = other.cli(&["restore", &target, "--add-members", "--dry-run"]);
+    assert!(plan.stdout.starts_with(b"extend  b/set\n1 object"), "{plan:?}");
+    for (flags, expected) in [(&[][..], r#"["b"]"#), (&["--add-members"], r#"["a","b"]"#)] {
+        assert_success(&other.cli(&[&["restore", &target], flags].concat()));
+        let response = other.send(&Request::get("/v1/kv/b/set"));
+        assert_eq!(String::from_utf8_lossy(&response.body), expected);
+    }
 }
 
 fn largest_file(dir: &Path) -> std::path::PathBuf {

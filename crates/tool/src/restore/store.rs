@@ -1,7 +1,7 @@
 //! Restores a single object from a backup: keeps, finishes or replaces the one that it finds.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use stator_client::{
@@ -80,6 +80,8 @@ pub struct Restore {
     pub overwrite: bool,
     /// Whether to undo everything since the backup, including new keys and changed properties.
     pub deletes: bool,
+    /// Whether a set or map that is kept gets the members that it lacks.
+    pub adds_members: bool,
     /// The number of objects to write or delete concurrently.
     pub jobs: usize,
     /// Maps bucket names in the backup to different destination buckets.
@@ -92,6 +94,8 @@ pub struct Restore {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     Create,
+    /// Add members to a set or map.
+    Extend,
     Replace,
     Delete,
 }
@@ -119,12 +123,13 @@ impl Restore {
         &self,
         stored: PackedObject,
         members: Vec<(ObjectKey, Bytes)>,
+        backed_up_at: SystemTime,
         horizon: Horizon,
     ) -> Result<RestoreOutcome, RestoreError> {
         let cluster = self.writer.cluster();
         self.writer.watch_drops(&stored.bucket).await?;
         for delay in BUCKET_RETRY_DELAYS {
-            match self.try_store(&stored, members.clone(), horizon).await {
+            match self.try_store(&stored, members.clone(), backed_up_at, horizon).await {
                 Err(RestoreError::Fatal(error)) if may_be_bucket_limit(&error) => {
                     let defaults = BucketSettings::new();
                     let create = || cluster.set_bucket(&stored.bucket, &defaults);
@@ -136,13 +141,14 @@ impl Restore {
                 result => return result,
             }
         }
-        self.try_store(&stored, members, horizon).await
+        self.try_store(&stored, members, backed_up_at, horizon).await
     }
 
     async fn try_store(
         &self,
         stored: &PackedObject,
         members: Vec<(ObjectKey, Bytes)>,
+        backed_up_at: SystemTime,
         horizon: Horizon,
     ) -> Result<RestoreOutcome, RestoreError> {
         let name = ObjectName { bucket: &stored.bucket, key: &stored.key };
@@ -162,6 +168,7 @@ impl Restore {
                 );
             }
         }
+        let saved_members = self.adds_members.then(|| members.clone());
         let object = Object::decode(&stored.state, members, now)?;
         if object.is_deleted {
             return Ok(RestoreOutcome::Deleted);
@@ -169,6 +176,10 @@ impl Restore {
         let object = self.writer.adapt(&stored.bucket, object.values).await?;
         let Some(first) = object.values.first() else {
             self.expire_unfinished(name).await?;
+            if let Some(members) = saved_members.filter(|members| !members.is_empty()) {
+                let saved = Object::decode(&stored.state, members, backed_up_at)?.values;
+                return Ok(self.extend_if_renewed(name, &saved, horizon).await?);
+            }
             return Ok(RestoreOutcome::Expired);
         };
         if BucketName::is_strong_name(name.bucket) {
@@ -191,7 +202,9 @@ impl Restore {
             self.writer.read(name, None).await?;
         let provisional_index = existing.iter().position(|value| is_provisional(value, &values));
         if provisional_index.is_none() && self.should_keep(&existing, &values) {
-            return Ok(false);
+            return Ok(
+                self.adds_members && self.extend(name, &existing, &values[0], horizon).await?
+            );
         }
         if self.report_if_dry_run(Action::for_put(&existing), name) {
             return Ok(true);
@@ -234,6 +247,74 @@ impl Restore {
         writer.update(name, &updates).await?;
         writer.put_all(name, &siblings, None).await?;
         writer.expire(name, values[0].expiry).await?;
+        Ok(true)
+    }
+
+    /// Completes a collection whose expiry in the backup has passed. Without a member in common, it is taken for a new one
+    /// under the same key.
+    async fn extend_if_renewed(
+        &self,
+        name: ObjectName<'_>,
+        saved: &[StoredValue],
+        horizon: Horizon,
+    ) -> Result<RestoreOutcome, ClientError> {
+        let existing = self.writer.read(name, None).await?.values;
+        let is_renewed = |saved: &&StoredValue| {
+            existing.iter().filter_map(|old| of_same_kind(old, saved)).any(|(_, old, new)| {
+                let new = into_members(new);
+                into_members(old).keys().any(|name| new.contains_key(name))
+            })
+        };
+        Ok(match saved.iter().find(is_renewed) {
+            Some(saved) if self.extend(name, &existing, saved, horizon).await? => {
+                RestoreOutcome::Stored { bytes: saved.value.len() as u64, newest_only: false }
+            }
+            _ => RestoreOutcome::Expired,
+        })
+    }
+
+    /// Completes an existing collection. Returns whether it lacked any member of `saved`.
+    async fn extend(
+        &self,
+        name: ObjectName<'_>,
+        existing: &[StoredValue],
+        saved: &StoredValue,
+        horizon: Horizon,
+    ) -> Result<bool, ClientError> {
+        let is_extended = self.add_members(name, existing, saved, horizon).await?;
+        if is_extended && self.dry_run.is_none() {
+            // If a client has deleted it meanwhile, it now has only the added members.
+            let existing = self.writer.read(name, None).await?.values;
+            self.add_members(name, &existing, saved, horizon).await?;
+        }
+        Ok(is_extended)
+    }
+
+    async fn add_members(
+        &self,
+        name: ObjectName<'_>,
+        existing: &[StoredValue],
+        saved: &StoredValue,
+        horizon: Horizon,
+    ) -> Result<bool, ClientError> {
+        let found = existing.iter().find_map(|old| Some((old.expiry, of_same_kind(old, saved)?)));
+        let Some((expiry, (container, old, new))) = found else { return Ok(false) };
+        let updates = additions(container, old, &into_members(new));
+        if updates.is_empty() || self.report_if_dry_run(Action::Extend, name) {
+            return Ok(!updates.is_empty());
+        }
+        let cluster = self.writer.cluster().yielding(horizon);
+        for update in &updates {
+            match cluster.retry(|| cluster.update_or_create(name, update, expiry)).await {
+                // It has got another type, or has expired.
+                Err(ClientError::Problem(problem))
+                    if matches!(problem.slug.as_str(), "wrong-type" | "ttl-invalid") =>
+                {
+                    return Ok(false);
+                }
+                result => result?,
+            }
+        }
         Ok(true)
     }
 

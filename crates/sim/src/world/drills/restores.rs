@@ -35,14 +35,24 @@ fn back_up(drill: &mut Drill) -> Saved {
 
 /// Its output is the number of objects that have failed.
 fn start_restore(drill: &mut Drill, saved: &Saved, bucket: &'static str) -> Running<u64> {
-    let restore = Arc::new(Restore {
+    let restore = plain_restore(drill, bucket);
+    start(drill, saved, restore)
+}
+
+fn plain_restore(drill: &mut Drill, bucket: &'static str) -> Restore {
+    Restore {
         writer: Writer::new(drill.world.remote(0)),
         overwrite: false,
         deletes: false,
+        adds_members: false,
         jobs: 1,
         bucket_renames: [(SOURCE.into(), bucket.into())].into(),
         dry_run: None,
-    });
+    }
+}
+
+fn start(drill: &mut Drill, saved: &Saved, restore: Restore) -> Running<u64> {
+    let restore = Arc::new(restore);
     let archive = Arc::clone(&saved.archive);
     let backup = saved.backup.clone();
     drill.world.start_command(async move {
@@ -316,5 +326,108 @@ fn emptied_collection_gets_its_expiry_back_while_a_node_is_down() {
         let command = start_restore(drill, &saved, SOURCE);
         assert_eq!(finish(drill, &command), 0);
         assert_eq!(expiry_of(drill, &cart), Some(expires_at));
+    });
+}
+
+#[test]
+fn restore_adds_missing_members_and_changes_nothing_else() {
+    // With a time to live, the map in the backup has expired by then.
+    for ttl in [None, Some(50)] {
+        add_missing_members(ttl);
+    }
+}
+
+fn add_missing_members(ttl: Option<u64>) {
+    run_drill(3, 1, |drill| {
+        let map = key(SOURCE, "map");
+        let register = |text: &'static str| Document::Register(text.into());
+        let field = |name: &'static str, text: Option<&'static str>| {
+            Update::Fields([(name.into(), text.map(register).map(Update::Set))].into())
+        };
+        let expiry = ttl.map_or(Expiry::Never, |ttl| Expiry::At(drill.in_seconds(ttl)));
+        for name in ["changed", "lost"] {
+            drill.update(0, &map, field(name, Some("old")), expiry);
+        }
+        let saved = back_up(drill);
+        for (name, text) in [("changed", Some("new")), ("lost", None), ("added", Some("new"))] {
+            drill.update(1, &map, field(name, text), Expiry::Never);
+        }
+        let expires_at = drill.in_seconds(3_600);
+        drill.write(1, &map, Mutation::Renew(Some(expires_at))).expect("the cluster is healthy");
+        drill.wait(60);
+        let restore = Restore { adds_members: true, ..plain_restore(drill, SOURCE) };
+        let command = start(drill, &saved, restore);
+        assert_eq!(finish(drill, &command), 0);
+        let fields = [("changed", "new"), ("lost", "old"), ("added", "new")];
+        let fields = fields.map(|(name, text)| (name.into(), register(text)));
+        assert_eq!(read(drill, &map, Kind::Map), Some(Document::Map(fields.into())));
+        assert_eq!(expiry_of(drill, &map), Some(expires_at));
+    });
+}
+
+#[test]
+fn added_members_neither_tear_nor_expire_a_map_that_is_replaced_meanwhile() {
+    let field = |name: &'static str| {
+        Update::Fields([(name.into(), Some(Update::Set(Document::Register("v".into()))))].into())
+    };
+    for is_refilled in [false, true] {
+        run_drill(3, 1, |drill| {
+            let original = key(SOURCE, "map");
+            for name in ["kept", "lost"] {
+                drill.update(0, &original, field(name), Expiry::Never);
+            }
+            let saved = back_up(drill);
+            for millis in 0.. {
+                let bucket = format!("restored-{millis}").leak();
+                let map = key(bucket, "map");
+                let expiry = Expiry::At(drill.in_seconds(3_600));
+                drill.update(0, &map, field("kept"), expiry);
+                let restore = Restore { adds_members: true, ..plain_restore(drill, bucket) };
+                let command = start(drill, &saved, restore);
+                drill.advance(Duration::from_millis(millis));
+                let has_ended = command.borrow().is_some();
+                let replaced = map.clone();
+                let result = drill.call(1, async move |db| {
+                    let fields = [("new".into(), Document::Register("v".into()))].into();
+                    let replacement = Update::Set(Document::Map(fields));
+                    if is_refilled {
+                        db.update(&replaced, &replacement, Expiry::Never).await.map(drop)
+                    } else {
+                        db.delete(replaced, None).await.map(drop)
+                    }
+                });
+                assert_eq!((result, finish(drill, &command)), (Ok(()), 0));
+                if is_refilled {
+                    assert_eq!(expiry_of(drill, &map), None, "after {millis} ms");
+                } else if let Some(Document::Map(fields)) = read(drill, &map, Kind::Map) {
+                    assert_eq!(fields.len(), 2, "after {millis} ms: {fields:?}");
+                }
+                if has_ended {
+                    break;
+                }
+            }
+        });
+    }
+}
+
+#[test]
+fn restore_adds_no_expired_member_to_a_new_collection() {
+    run_drill(3, 1, |drill| {
+        let [early, late] = ["early", "late"].map(|name| key(SOURCE, name));
+        let expiries = [1, 30].map(|seconds| Expiry::At(drill.in_seconds(seconds)));
+        for member in ["old", "common"] {
+            drill.update(0, &early, insertion(member), expiries[0]);
+            drill.update(0, &late, insertion(member), expiries[1]);
+        }
+        drill.wait(3);
+        let saved = back_up(drill);
+        drill.wait(60);
+        drill.update(0, &early, insertion("common"), Expiry::Never);
+        drill.update(0, &late, insertion("new"), Expiry::Never);
+        let restore = Restore { adds_members: true, ..plain_restore(drill, SOURCE) };
+        let command = start(drill, &saved, restore);
+        assert_eq!(finish(drill, &command), 0);
+        assert_eq!(drill.get(1, &early).as_deref(), Ok(r#"["common"]"#));
+        assert_eq!(drill.get(1, &late).as_deref(), Ok(r#"["new"]"#));
     });
 }

@@ -249,6 +249,7 @@ impl Episode {
                 writer: Writer::new(Remote::new(connection).with_confirmed_reads()),
                 overwrite: deletes,
                 deletes,
+                adds_members: false,
                 jobs: JOBS,
                 bucket_renames: [(bucket.as_bytes().clone(), target.as_bytes().clone())].into(),
                 dry_run: None,
