@@ -201,6 +201,7 @@ func (e Entry[T]) replacedWith(options writeOptions) writeOptions {
 	options.contextOf = func(string) string { return e.Context }
 	options.headers = maps.Clone(options.headers)
 	if options.ttlSeconds == 0 && e.Exists() {
+		options.headers["stator-keep-expiry"] = "true"
 		options.headers["stator-expires"] = "never"
 		if !e.Expires.IsZero() {
 			options.headers["stator-expires"] = e.Expires.Format(time.RFC3339Nano)

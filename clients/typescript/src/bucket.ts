@@ -285,7 +285,10 @@ export class Bucket<T> {
       deadline ??= performance.now() + this.#route.timeoutMs;
       const value = await fn(entry.value);
       const headers = { ...conditions(undefined, fence), ...ttlHeader(ttl) };
-      if (ttl === undefined && entry.raw.length > 0) headers["stator-expires"] = entry.expires ?? "never";
+      if (ttl === undefined && entry.raw.length > 0) {
+        headers["stator-expires"] = entry.expires ?? "never";
+        headers["stator-keep-expiry"] = "true";
+      }
       try {
         await this.#store(key, value, entry.context, headers);
         return value;

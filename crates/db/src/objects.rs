@@ -54,6 +54,8 @@ pub struct Preconditions {
     pub condition: Condition,
     pub fence: Option<u64>,
     pub idempotency: Option<Idempotency>,
+    /// Whether a put keeps the current expiry. Only strong keys support this.
+    pub keeps_expiry: bool,
 }
 
 /// Lets a client retry a write without applying it twice.
@@ -170,7 +172,7 @@ impl Db<'_> {
                 .await
                 .map(MutationOutcome::Strong);
         }
-        let Preconditions { context, condition: Condition::None, fence: None, idempotency } =
+        let Preconditions { context, condition: Condition::None, fence: None, idempotency, .. } =
             preconditions
         else {
             return Err(Error::NotStrong);
@@ -242,6 +244,7 @@ impl Db<'_> {
         };
         let mut write = Write {
             fence: preconditions.fence,
+            keeps_expiry: preconditions.keeps_expiry && matches!(change, Change::Put(_)),
             ..Write::new(self.now(), preconditions.condition, change)
         };
         if let Some(Idempotency { id, sent_at, .. }) = preconditions.idempotency {

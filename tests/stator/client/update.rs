@@ -106,6 +106,22 @@ async fn only_update_keeping_expiry_keeps_it() {
 }
 
 #[tokio::test]
+async fn strong_update_keeps_a_renewal_that_follows_its_read() {
+    let (_dir, node) = Node::standalone(&[]);
+    let path = "/v1/kv/strong.b/k";
+    for client in clients(&node) {
+        write(&node, &Request::put(path, "1").header("Stator-TTL", "3600"));
+        let mut renewed = None;
+        let renew = |_: &mut Json| {
+            write(&node, &Request::new("POST", format!("{path}?renew=7200")));
+            renewed = header(&node, path, "stator-expires");
+        };
+        bucket(&client, "strong.b").update_keeping_expiry("k", renew).await.expect("it is written");
+        assert_eq!(header(&node, path, "stator-expires"), renewed);
+    }
+}
+
+#[tokio::test]
 async fn expire_renews_only_a_value_that_exists() {
     let (_dir, node) = Node::standalone(&[]);
     let client = RingClient::new(options(&node));

@@ -170,6 +170,7 @@ class BucketSteps(Generic[T]):
                 headers["stator-ttl"] = str(ttl_of(ttl))
             elif entry.raw:
                 headers["stator-expires"] = entry.expires or "never"
+                headers["stator-keep-expiry"] = "true"
             try:
                 yield from self._store(key, value, entry.context, headers)
                 return value

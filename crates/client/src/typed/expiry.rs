@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use http::{HeaderName, Response, StatusCode};
+use http::{HeaderName, HeaderValue, Response, StatusCode};
 use serde::Deserialize;
 
 use crate::error::ClientError;
@@ -15,6 +15,7 @@ use crate::stored_object::Expiry;
 use crate::transport::Client;
 
 const EXPIRES: HeaderName = HeaderName::from_static("stator-expires");
+const KEEP_EXPIRY: HeaderName = HeaderName::from_static("stator-keep-expiry");
 
 /// The result of a get, with the expiry that a replacement inherits.
 pub(super) struct Current {
@@ -54,7 +55,8 @@ impl Client {
         context: Option<&Context>,
         options: &RequestOptions,
     ) -> Result<Written, ClientError> {
-        let headers = expiry.headers();
+        let mut headers = expiry.headers();
+        headers.insert(KEEP_EXPIRY, HeaderValue::from_static("true"));
         Ok(self.put_with_headers(name, object, headers, context, options).await?.0)
     }
 }

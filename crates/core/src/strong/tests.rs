@@ -180,6 +180,7 @@ impl World {
             Write {
                 id: WriteId(self.writes.into()),
                 has_client_id: self.writes.is_multiple_of(2),
+                keeps_expiry: false,
                 requested_at: WallTime::from_millis(self.now),
                 may_be_applied: false,
                 condition,
@@ -459,6 +460,7 @@ fn new_version_exceeds_replaced_version() {
     let write = Write {
         id: WriteId(1 << 64),
         has_client_id: false,
+        keeps_expiry: false,
         requested_at: now.wall,
         may_be_applied: false,
         condition: Condition::None,

@@ -24,6 +24,8 @@ pub struct Write {
     pub condition: Condition,
     /// A fencing token. The write is refused if the key has seen a higher one.
     pub fence: Option<u64>,
+    /// Whether a put keeps the current expiry. A renewal leaves the version unchanged, so a condition would miss it.
+    pub keeps_expiry: bool,
     pub change: Change,
 }
 
@@ -157,6 +159,7 @@ impl Write {
             may_be_applied: false,
             condition,
             fence: None,
+            keeps_expiry: false,
             change,
         }
     }
@@ -252,7 +255,12 @@ impl Write {
         if fence < state.fence {
             return Err(Refusal::Fence(state.fence));
         }
-        let (content, sum) = self.change.evaluate(state)?;
+        let (mut content, sum) = self.change.evaluate(state)?;
+        if let (Content::Value(new), Some(old)) = (&mut content, state.value())
+            && self.keeps_expiry
+        {
+            new.metadata.expires_at = old.metadata.expires_at;
+        }
         Ok((content, sum, fence))
     }
 
@@ -361,6 +369,7 @@ mod tests {
         Write {
             id: WriteId(id << 64),
             has_client_id: id < 100,
+            keeps_expiry: false,
             requested_at: WallTime::from_millis(requested_at),
             may_be_applied: false,
             condition: Condition::None,

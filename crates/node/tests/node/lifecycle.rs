@@ -126,6 +126,7 @@ async fn write_to_hung_shard_is_indeterminate() {
     let write = Write {
         id: WriteId::default(),
         has_client_id: false,
+        keeps_expiry: false,
         requested_at: WallTime::default(),
         may_be_applied: false,
         condition: Condition::None,

@@ -82,6 +82,7 @@ async fn write_strong(
     let write = Write {
         id: WriteId::default(),
         has_client_id: false,
+        keeps_expiry: false,
         requested_at: WallTime::from_millis(1),
         may_be_applied: false,
         condition,

@@ -189,6 +189,7 @@ impl World {
             Work::Write(Write {
                 id,
                 has_client_id: true,
+                keeps_expiry: false,
                 requested_at: self.nodes[0].wall(now),
                 may_be_applied: false,
                 condition,

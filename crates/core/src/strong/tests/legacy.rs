@@ -88,6 +88,7 @@ fn write(condition: Condition, change: Change) -> Write {
     Write {
         id,
         has_client_id: false,
+        keeps_expiry: false,
         requested_at: NOW,
         may_be_applied: false,
         condition,

@@ -25,6 +25,7 @@ pub(super) const DELETED: HeaderName = HeaderName::from_static("stator-deleted")
 pub(in crate::http) const TTL: HeaderName = HeaderName::from_static("stator-ttl");
 pub(super) const EXPIRES: HeaderName = HeaderName::from_static("stator-expires");
 pub(super) const CONFIRM: HeaderName = HeaderName::from_static("stator-confirm");
+const KEEP_EXPIRY: HeaderName = HeaderName::from_static("stator-keep-expiry");
 const YIELD: HeaderName = HeaderName::from_static("stator-yield");
 pub(in crate::http) const META: &str = "stator-meta-";
 
@@ -59,6 +60,18 @@ pub(in crate::http) fn confirms_read(headers: &HeaderMap) -> Result<bool, Proble
         Some(_) => Err(Problem::new(
             kind::CONDITION_INVALID,
             "the only value of Stator-Confirm is `regions`: send that, or leave the header out",
+        )),
+    }
+}
+
+/// Whether the put of a strong key keeps a renewal that came after its client's read.
+pub(super) fn keeps_expiry(headers: &HeaderMap) -> Result<bool, Problem> {
+    match headers.find(&KEEP_EXPIRY) {
+        None => Ok(false),
+        Some(value) if value == "true" => Ok(true),
+        Some(_) => Err(Problem::new(
+            kind::TTL_INVALID,
+            "the only value of Stator-Keep-Expiry is `true`: send that, or leave the header out",
         )),
     }
 }

@@ -59,7 +59,9 @@ impl Conditions {
             let detail = "send either Stator-Context or If-Match and If-None-Match, not both";
             return Err(Problem::new(kind::CONTEXT_INVALID, detail));
         }
-        let guard = Preconditions { context, condition, fence: fence(headers)?, idempotency: None };
+        let fence = fence(headers)?;
+        let keeps_expiry = headers::keeps_expiry(headers)?;
+        let guard = Preconditions { context, condition, fence, idempotency: None, keeps_expiry };
         Ok(Self { guard, idempotency_key: idempotency_key(headers)? })
     }
 

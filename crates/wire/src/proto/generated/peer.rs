@@ -605,6 +605,8 @@ pub(crate) struct WriteMessage {
     pub(crate) fence: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "17")]
     pub(crate) revision: ::core::option::Option<RevisionMessage>,
+    #[prost(bool, tag = "18")]
+    pub(crate) keeps_expiry: bool,
     #[prost(oneof = "write_message::Condition", tags = "6, 7, 8, 9, 15")]
     pub(crate) condition: ::core::option::Option<write_message::Condition>,
     #[prost(oneof = "write_message::Change", tags = "10, 11, 12, 13, 14")]

@@ -243,6 +243,7 @@ impl From<&Write> for WriteMessage {
             may_be_applied: write.may_be_applied,
             has_client_id: write.has_client_id,
             fence: write.fence,
+            keeps_expiry: write.keeps_expiry,
             condition: Some(match &write.condition {
                 Condition::None => ConditionKind::Always(()),
                 Condition::Versions(versions) => {
@@ -286,6 +287,7 @@ impl TryFrom<WriteMessage> for Write {
             may_be_applied: write.may_be_applied,
             has_client_id: write.has_client_id,
             fence: write.fence,
+            keeps_expiry: write.keeps_expiry,
             condition: match known_kind("write.condition", write.condition)? {
                 _ if let Some(revision) = write.revision => Condition::Unchanged(revision.into()),
                 ConditionKind::Always(()) => Condition::None,
@@ -418,5 +420,17 @@ impl TryFrom<StrongResponseMessage> for ShardMessage {
             ResultKind::Failed(error) => Err(error.try_into()?),
         };
         Ok(Self::StrongResponse { request, result: Box::new(result) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn write_that_keeps_the_expiry_round_trips() {
+        let write = Write::new(WallTime::default(), Condition::None, Change::Delete);
+        let write = Write { keeps_expiry: true, ..write };
+        assert_eq!(Write::try_from(WriteMessage::from(&write)).ok(), Some(write));
     }
 }

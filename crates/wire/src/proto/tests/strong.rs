@@ -121,6 +121,8 @@ fn write() -> BoxedStrategy<Write> {
                 may_be_applied,
                 condition,
                 fence,
+                // Drawing it would change the samples of the golden file.
+                keeps_expiry: false,
                 change,
             },
         )

@@ -255,6 +255,12 @@ fn put() -> OperationBuilder {
                 text(),
                 json!(EXPIRES_EXAMPLE),
             ))
+            .parameter(in_header(
+                "Stator-Keep-Expiry",
+                "If a strong key has a value, the new one takes over its expiry. Other buckets ignore this.",
+                text(),
+                json!("true"),
+            ))
             .parameter(in_header("Stator-Meta-*", META, text(), json!("red")))
             .parameter(yield_header())
             .response("204", ack_response());
