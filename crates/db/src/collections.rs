@@ -2,11 +2,11 @@
 //! JSON; other buckets store mergeable rows ([`crate::typed`]).
 
 use bytes::Bytes;
-use stator_core::object::{Metadata, ObjectKey, Value};
+use stator_core::object::{Amount, Metadata, ObjectKey, Value};
 use stator_core::protocol::request::{GetResponse, ListPosition, ReplicaCounts};
 use stator_core::strong::{Change, Condition};
 use stator_core::time::WallTime;
-use stator_core::types::{Document, Kind, TypeError, Update};
+use stator_core::types::{Document, Kind, TypeError, Update, parse_score};
 
 use crate::budget::NESTED_BYTES;
 use crate::typed::{self, MAX_DOCUMENT_BYTES, TypedObject};
@@ -21,6 +21,30 @@ pub struct MemberPage {
     pub members: Option<Document>,
     /// The cursor of the next page; 0 after the last one.
     pub next_cursor: u64,
+}
+
+/// How the scores in [`Db::rewrite`] came about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NewScores {
+    Computed,
+    /// They are sums, or multiples as in a decay. Each is written as an increment, so that concurrent ones count too.
+    Sums,
+}
+
+impl NewScores {
+    fn update(self, old: Option<&Bytes>, new: &Bytes) -> Update {
+        // An amount has fewer digits than a score such as 1e-20.
+        let exact = |score: &Bytes| {
+            let is_exact =
+                |amount: &Amount| parse_score(amount.to_string().as_bytes()) == parse_score(score);
+            Amount::parse(score).filter(is_exact)
+        };
+        let difference = || Some(exact(new)? - old.map_or(Some(Amount::default()), exact)?);
+        match difference().filter(|difference| self == Self::Sums && difference.is_in_range()) {
+            Some(difference) => Update::add(difference),
+            None => Update::Set(Document::Register(new.clone())),
+        }
+    }
 }
 
 /// Whether a value is a set or a map.
@@ -62,6 +86,38 @@ impl Db<'_> {
         let edit =
             |draft: Draft| async move { draft.db().update_value(key, update, expires_at).await };
         self.modify(key, edit).await
+    }
+
+    /// Replaces a set or sorted set with a result that was computed from it. Only the differences are written, since a
+    /// replacement would also remove the members that others have added after `read`. A strong key has watches for that.
+    pub async fn rewrite(
+        &self,
+        key: &ObjectKey,
+        read: &Document,
+        result: Document,
+        scores: NewScores,
+    ) -> Result<(), Error> {
+        let current = self.find(key).await?;
+        // The source of a sorted set may be a plain set.
+        let has_kind =
+            current.value.as_ref().is_none_or(|value| json::kind_of(value) == Some(result.kind()));
+        let mut update = differences(read, &result, scores).filter(|_| has_kind);
+        if current.value.is_none() && !read.is_empty() {
+            update = None;
+        }
+        // A new value doesn't keep the old one's expiry. That goes first, or it might pass during the update.
+        let expires_at = self.expires_at(key.bucket(), Expiry::Default);
+        let is_renewed =
+            update.is_some() && current.value.is_some() && current.expires_at() != expires_at;
+        if is_renewed && !self.expire(key.clone(), current, expires_at).await? {
+            update = None;
+        }
+        if update.is_some() && *read == result {
+            return Ok(());
+        }
+        let outcome =
+            self.update(key, &update.unwrap_or(Update::Set(result)), Expiry::Default).await;
+        outcome.map(drop).map_err(|error| if is_renewed { error.after_write() } else { error })
     }
 
     /// Reads the full value of a key. Fails if the key exists with a type other than `kind`.
@@ -270,6 +326,23 @@ impl Db<'_> {
             self.write_if(key, Condition::None, change).await?;
         }
         Ok(UpdateOutcome { before, after, ack: None })
+    }
+}
+
+/// The update that turns one set or sorted set into another.
+fn differences(old: &Document, new: &Document, scores: NewScores) -> Option<Update> {
+    match (old, new) {
+        (Document::Set(old), Document::Set(new)) => {
+            let changed = old.symmetric_difference(new);
+            Some(Update::Members(changed.map(|name| (name.clone(), new.contains(name))).collect()))
+        }
+        (Document::Sorted(old), Document::Sorted(new)) => {
+            let names = old.keys().chain(new.keys());
+            let changed = names.filter(|name| old.get(*name) != new.get(*name));
+            let update = |name| Some(scores.update(old.get(name), new.get(name)?));
+            Some(Update::Scores(changed.map(|name| (name.clone(), update(name))).collect()))
+        }
+        _ => None,
     }
 }
 

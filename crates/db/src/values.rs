@@ -175,7 +175,9 @@ impl Db<'_> {
         let content = self.content(&key, bytes, expiry)?;
         let context = match current.seen {
             Seen::Strong(revision) => {
-                return self.write_unless_changed(&key, revision, content.into()).await;
+                // If the key has changed since, the other write wins.
+                let condition = Condition::Unchanged(revision);
+                return self.write_if(&key, condition, content.into()).await.map(drop);
             }
             Seen::Missing => None,
             Seen::Plain(row) | Seen::Typed(row) => row.context,
@@ -207,7 +209,8 @@ impl Db<'_> {
         self.delete(key, context).await.map(|_| exists)
     }
 
-    /// Deletes the value that was read or copied as `current`. A later write survives.
+    /// Deletes the value that was read or copied as `current`. A later write survives. A strong key then keeps its whole
+    /// value, and this fails with [`Error::Contended`].
     pub async fn remove_observed(&self, key: ObjectKey, current: Lookup) -> Result<(), Error> {
         current.require_whole()?;
         if let Some(removal) = current.copied {
@@ -217,7 +220,9 @@ impl Db<'_> {
             Seen::Missing => Ok(()),
             _ if current.value.is_none() => Ok(()),
             Seen::Strong(revision) => {
-                self.write_unless_changed(&key, revision, Change::Delete).await
+                let condition = Condition::Unchanged(revision);
+                let is_deleted = self.write_if(&key, condition, Change::Delete).await?;
+                if is_deleted { Ok(()) } else { Err(Error::Contended) }
             }
             Seen::Plain(row) => self
                 .put_row(key, row.context, NewValue::Tombstone, Precedence::AboveSeen)
@@ -346,16 +351,6 @@ impl Db<'_> {
             _ => None,
         };
         Ok((value, Seen::Typed(Box::new(object.reply))))
-    }
-
-    /// Applies `change` unless the key has changed since `revision`, in which case the other write wins.
-    async fn write_unless_changed(
-        &self,
-        key: &ObjectKey,
-        revision: Revision,
-        change: Change,
-    ) -> Result<(), Error> {
-        self.write_if(key, Condition::Unchanged(revision), change).await.map(drop)
     }
 
     /// Whether `expiry` has passed, which turns a write into a delete. Fails if other nodes' clocks disagree,

@@ -397,7 +397,7 @@ fn set_during_multi_step_command_is_not_lost() {
     for (database, setup, line, after, expected) in [
         (0, "SET k old", "RENAME k d", 1, [Some("new"), Some("old")]),
         (0, "SET k old", "RENAME k d", 2, [Some("new"), Some("old")]),
-        (STRONG, "SET k old", "RENAME k d", 2, [Some("new"), Some("old")]),
+        (STRONG, "SET k old", "RENAME k d", 2, [None, Some("new")]),
         (0, "HSET k field old", "RENAME k d", 2, [None, Some("new")]),
         (0, "SET k old", "GETDEL k", 1, [Some("new"), None]),
     ] {

@@ -9,7 +9,7 @@ use futures_util::{FutureExt, StreamExt, stream};
 use stator_core::access::Permission;
 use stator_core::object::{ObjectKey, Value};
 use stator_core::types::Kind;
-use stator_db::json;
+use stator_db::{Error, json};
 
 use super::multi_key::{UNSUPPORTED, count_changed};
 use crate::Arity::{AtLeast, Exactly};
@@ -83,21 +83,34 @@ async fn key_type(call: Call<'_>) -> CommandResult {
 
 /// `RENAME key newkey`. The new key is written first, so that a failure loses nothing.
 async fn rename(call: Call<'_>) -> CommandResult {
-    let mut is_copied = false;
-    match copy_and_remove(call, &mut is_copied).await {
-        Err(failure) if is_copied => {
-            Err(Failure::Indeterminate(format!("both keys may exist: {failure}")))
-        }
-        result => result,
-    }
+    let mut progress = RenameProgress::NotCopied;
+    let result = copy_and_remove(call, &mut progress).await;
+    result.map_err(|failure| match progress {
+        RenameProgress::NotCopied => failure,
+        RenameProgress::Copied => Failure::Indeterminate(format!("both keys may exist: {failure}")),
+        RenameProgress::Overtaken => Failure::Indeterminate(
+            "both keys may exist, since other clients have changed the old one meanwhile: repeat the RENAME before you use the new one"
+                .to_owned(),
+        ),
+    })
 }
 
-async fn copy_and_remove(call: Call<'_>, is_copied: &mut bool) -> CommandResult {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RenameProgress {
+    NotCopied,
+    Copied,
+    /// A strong key has changed between its copy and its delete.
+    Overtaken,
+}
+
+async fn copy_and_remove(call: Call<'_>, progress: &mut RenameProgress) -> CommandResult {
     let to = call.client.key(call.arg(2))?;
     loop {
         let mut source = call.find(call.arg(1)).await?;
         if source.value.is_none() {
-            return if *is_copied { Ok(Reply::OK) } else { Err(Failure::err("no such key")) };
+            // Of two workers that claim a strong key by renaming it, only one may succeed.
+            let is_done = *progress == RenameProgress::Copied;
+            return if is_done { Ok(Reply::OK) } else { Err(Failure::err("no such key")) };
         }
         let from = call.key()?;
         if from == to {
@@ -106,9 +119,13 @@ async fn copy_and_remove(call: Call<'_>, is_copied: &mut bool) -> CommandResult 
         // Retry if the copy finds no value, because another client replaced or deleted the members
         // concurrently.
         if call.db.copy(&from, &mut source, to.clone()).await? {
-            *is_copied = true;
+            if *progress == RenameProgress::NotCopied {
+                *progress = RenameProgress::Copied;
+            }
             match call.db.remove_observed(from, source).await {
                 Ok(()) => return Ok(Reply::OK),
+                // Otherwise a strong counter that was incremented meanwhile would be under both names.
+                Err(Error::Contended) if call.is_strong() => *progress = RenameProgress::Overtaken,
                 Err(error) if error.is_stale_read() => {}
                 Err(error) => return Err(error.into()),
             }

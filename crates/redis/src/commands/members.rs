@@ -1,8 +1,9 @@
 //! Helpers shared by the hash, set and sorted set commands.
 
 use bytes::Bytes;
-use stator_core::types::{Document, Kind};
-use stator_db::{UpdateOutcome, as_string};
+use futures_util::future::BoxFuture;
+use stator_core::types::{Document, Kind, Update};
+use stator_db::{Draft, Expiry, NewScores, UpdateOutcome, as_string};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::call::Call;
@@ -68,6 +69,46 @@ pub(super) async fn read_one(call: Call<'_>, kind: Kind) -> Result<Option<Bytes>
 pub(super) async fn count(call: Call<'_>, kind: Kind) -> CommandResult {
     let Some(key) = call.key_to_read(call.arg(1))? else { return Ok(Reply::Integer(0)) };
     Ok(Reply::count(call.db.count(&key, kind).await?))
+}
+
+/// The result of a command on several collections.
+pub(super) struct Combined {
+    pub(super) result: Document,
+    /// The destination's value, if it was one of them.
+    pub(super) read: Option<Document>,
+    pub(super) scores: NewScores,
+}
+
+/// Stores a result in the first argument's key. If that is among the `sources`, others' writes to it must not be lost.
+pub(super) async fn store(
+    call: Call<'_>,
+    sources: &[Bytes],
+    combine: impl Fn(Call<'_>) -> BoxFuture<'_, Result<Combined, Failure>> + Send,
+) -> CommandResult {
+    let key = call.key()?;
+    let needs_watch = call.is_strong() && sources.contains(call.arg(1));
+    loop {
+        let scope = call.db.budget().scope();
+        let db = call.db.with_budget(&scope);
+        let watch = if needs_watch { Some(db.watch(&key).await?) } else { None };
+        let Combined { result, read, scores } = combine(call.with_db(&db)).await?;
+        let count = Reply::count(result.len());
+        if let Some(read) = read.filter(|_| watch.is_none()) {
+            return Ok(db.rewrite(&key, &read, result, scores).await.map(|()| count)?);
+        }
+        let update = Update::Set(result);
+        if watch.is_none() {
+            return call.update(call.arg(1), &update).await.map(|_| count);
+        }
+        let replace = |draft: Draft| {
+            let key = &key;
+            let update = &update;
+            async move { draft.db().update(key, update, Expiry::Default).await }
+        };
+        if db.modify_watched(&key, watch, replace).await?.is_some() {
+            return Ok(count);
+        }
+    }
 }
 
 fn len(document: Option<&Document>) -> usize {

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use stator_core::types::{Document, Kind, Update};
-use stator_db::{MAX_DOCUMENT_BYTES, MEMBER_BYTES, UpdateOutcome};
+use stator_db::{MAX_DOCUMENT_BYTES, MEMBER_BYTES, NewScores, UpdateOutcome};
 
-use super::{members, scan};
+use super::members::{self, Combined};
+use super::scan;
 use crate::Arity::{AtLeast, Exactly};
 use crate::call::{Call, is_option, parse_integer};
 use crate::{Command, CommandResult, Failure, KeySpec, Reply};
@@ -168,7 +169,18 @@ async fn combine_sets(
     names: &[Bytes],
     combine: Combine,
 ) -> Result<Members, Failure> {
+    Ok(combine_for(call, names, combine, None).await?.0)
+}
+
+/// Also returns the members of `destination`, if it is among the names.
+async fn combine_for(
+    call: Call<'_>,
+    names: &[Bytes],
+    combine: Combine,
+    destination: Option<&Bytes>,
+) -> Result<(Members, Option<Members>), Failure> {
     let (mut result, mut bytes) = (Members::new(), 0);
+    let mut read = None;
     for (index, name) in names.iter().enumerate() {
         let scope = call.db.budget().scope();
         let db = call.db.with_budget(&scope);
@@ -176,6 +188,10 @@ async fn combine_sets(
             Some(Document::Set(members)) => members,
             _ => Members::new(),
         };
+        if Some(name) == destination && read.is_none() {
+            call.reserve(next.iter().map(|name| MEMBER_BYTES + name.len()).sum()).await?;
+            read = Some(next.clone());
+        }
         let candidates: Vec<Bytes> =
             next.iter().filter(|name| !result.contains(*name)).cloned().collect();
         let combine = if index == 0 { UNION } else { combine };
@@ -192,7 +208,7 @@ async fn combine_sets(
             )));
         }
     }
-    Ok(result)
+    Ok((result, read))
 }
 
 /// `SINTER`, `SUNION` and `SDIFF key …`.
@@ -228,7 +244,12 @@ async fn sintercard(call: Call<'_>) -> CommandResult {
 
 /// `SINTERSTORE`, `SUNIONSTORE` and `SDIFFSTORE destination key …`.
 async fn store(call: Call<'_>, combine: Combine) -> CommandResult {
-    let result = combine_sets(call, call.args_from(2), combine).await?;
-    let count = Reply::count(result.len());
-    call.update(call.arg(1), &Update::Set(Document::Set(result))).await.map(|_| count)
+    members::store(call, call.args_from(2), move |call| combine_to_store(call, combine).boxed())
+        .await
+}
+
+async fn combine_to_store(call: Call<'_>, combine: Combine) -> Result<Combined, Failure> {
+    let (result, read) = combine_for(call, call.args_from(2), combine, Some(call.arg(1))).await?;
+    let read = read.map(Document::Set);
+    Ok(Combined { result: Document::Set(result), read, scores: NewScores::Computed })
 }

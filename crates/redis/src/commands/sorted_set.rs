@@ -8,11 +8,11 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use stator_core::object::Amount;
 use stator_core::types::{Document, Kind, Positions, Update, parse_score};
-use stator_db::{MAX_DOCUMENT_BYTES, MEMBER_BYTES, UpdateOutcome};
+use stator_db::{MAX_DOCUMENT_BYTES, MEMBER_BYTES, NewScores, UpdateOutcome};
 
 use self::range::Order::{Ascending, Descending};
 use self::range::{Order, Range, RangeBy};
-use super::members::{self, Member};
+use super::members::{self, Combined, Member};
 use super::scan;
 use crate::Arity::{AtLeast, Exactly};
 use crate::call::{Call, is_option};
@@ -359,14 +359,30 @@ enum SetOp {
     Union,
 }
 
-type Aggregate = fn(f64, f64) -> f64;
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Aggregate {
+    Sum,
+    Min,
+    Max,
+}
+
+impl Aggregate {
+    fn apply(self, total: f64, score: f64) -> f64 {
+        match self {
+            Self::Sum => total + score,
+            Self::Min => total.min(score),
+            Self::Max => total.max(score),
+        }
+    }
+}
 
 /// Parses `[WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX]` for `key_count` keys.
 fn parse_weights_and_aggregate(
     mut args: &[Bytes],
     key_count: usize,
 ) -> Result<(Vec<f64>, Aggregate), Failure> {
-    let (mut weights, mut aggregate): (_, Aggregate) = (vec![1.0; key_count], |a, b| a + b);
+    let mut weights = vec![1.0; key_count];
+    let mut aggregate = Aggregate::Sum;
     while let Some((arg, rest)) = args.split_first() {
         let values;
         (values, args) = rest
@@ -378,9 +394,9 @@ fn parse_weights_and_aggregate(
             continue;
         }
         aggregate = match (&arg.to_ascii_uppercase()[..], &values[0].to_ascii_uppercase()[..]) {
-            (b"AGGREGATE", b"SUM") => |a, b| a + b,
-            (b"AGGREGATE", b"MIN") => f64::min,
-            (b"AGGREGATE", b"MAX") => f64::max,
+            (b"AGGREGATE", b"SUM") => Aggregate::Sum,
+            (b"AGGREGATE", b"MIN") => Aggregate::Min,
+            (b"AGGREGATE", b"MAX") => Aggregate::Max,
             _ => return Err(Failure::Syntax),
         };
     }
@@ -390,22 +406,38 @@ fn parse_weights_and_aggregate(
 /// `ZINTERSTORE` and `ZUNIONSTORE destination count key …`. Keys are read one at a time, so these commands
 /// are not atomic.
 async fn store(call: Call<'_>, op: SetOp) -> CommandResult {
+    let (names, _) = split_sources(call)?;
+    members::store(call, names, move |call| combine(call, op).boxed()).await
+}
+
+/// Returns the keys that a store reads, and its options.
+fn split_sources(call: Call<'_>) -> Result<(&[Bytes], &[Bytes]), Failure> {
     let count = call
         .integer(2)
         .ok()
         .and_then(|count| usize::try_from(count).ok())
         .filter(|count| *count > 0);
-    let (names, options) =
-        count.and_then(|count| call.args_from(3).split_at_checked(count)).ok_or(Failure::Syntax)?;
+    count.and_then(|count| call.args_from(3).split_at_checked(count)).ok_or(Failure::Syntax)
+}
+
+async fn combine(call: Call<'_>, op: SetOp) -> Result<Combined, Failure> {
+    let (names, options) = split_sources(call)?;
     let (weights, aggregate) = parse_weights_and_aggregate(options, names.len())?;
+    let scores = if aggregate == Aggregate::Sum { NewScores::Sums } else { NewScores::Computed };
     // As in Redis, infinities that cancel each other give 0.
     let nan_to_zero = |score: f64| if score.is_nan() { 0.0 } else { score };
     let mut totals: BTreeMap<Bytes, (f64, usize)> = BTreeMap::new();
     let mut bytes = 0;
+    let mut read = None;
     for (name, weight) in names.iter().zip(weights) {
         let scope = call.db.budget().scope();
         let db = call.db.with_budget(&scope);
-        for (member, score) in read_with_scores(call.with_db(&db), name).await? {
+        let source = read_with_scores(call.with_db(&db), name).await?;
+        if name == call.arg(1) && read.is_none() {
+            call.reserve(source.iter().map(|(name, _)| MEMBER_BYTES + name.len()).sum()).await?;
+            read = Some(to_document(source.iter().cloned()));
+        }
+        for (member, score) in source {
             if !totals.contains_key(&member) {
                 bytes += member.len();
                 call.reserve(MEMBER_BYTES + member.len()).await?;
@@ -414,7 +446,8 @@ async fn store(call: Call<'_>, op: SetOp) -> CommandResult {
             totals
                 .entry(member)
                 .and_modify(|(total, set_count)| {
-                    (*total, *set_count) = (nan_to_zero(aggregate(*total, score)), *set_count + 1);
+                    (*total, *set_count) =
+                        (nan_to_zero(aggregate.apply(*total, score)), *set_count + 1);
                 })
                 .or_insert((score, 1));
         }
@@ -425,9 +458,10 @@ async fn store(call: Call<'_>, op: SetOp) -> CommandResult {
         }
     }
     totals.retain(|_, (_, set_count)| op == SetOp::Union || *set_count == names.len());
-    let count = Reply::count(totals.len());
-    let result = Document::Sorted(
-        totals.into_iter().map(|(name, (score, _))| (name, format_score(score))).collect(),
-    );
-    call.update(call.arg(1), &Update::Set(result)).await.map(|_| count)
+    let result = to_document(totals.into_iter().map(|(name, (score, _))| (name, score)));
+    Ok(Combined { result, read, scores })
+}
+
+fn to_document(members: impl Iterator<Item = ScoredMember>) -> Document {
+    Document::Sorted(members.map(|(name, score)| (name, format_score(score))).collect())
 }
