@@ -160,6 +160,12 @@ impl<'a> Db<'a> {
         }
     }
 
+    /// Returns a handle for a read that a write can do without. After a read that used the whole timeout, the write would
+    /// be late (rule 2).
+    pub(crate) fn before_write(&self) -> Self {
+        Self { timeout: self.remaining() / 2, ..self.first_attempt() }
+    }
+
     /// Returns a handle for a strict read of all members that the request can do without.
     pub(crate) fn probe(&self) -> Self {
         self.clone().with_total_timeout(self.remaining() / PROBE_SHARE)

@@ -84,7 +84,18 @@ impl Db<'_> {
         if reply.state.entries().is_empty() {
             return Ok(reply);
         }
-        Box::pin(self.load_full_value(key, reply)).await
+        Box::pin(self.get_typed(key, reply)).await
+    }
+
+    /// The read of the members counts even if it is behind that of the head, since only its context lists them. With
+    /// another one, a checkout would go by the clock.
+    async fn get_typed(&self, key: &ObjectKey, reply: GetResponse) -> Result<GetResponse, Error> {
+        let object = TypedObject::new(self, key, reply);
+        if object.head.container(self.now()).is_none() || !self.has_commands() {
+            return self.render(object).await;
+        }
+        let whole = TypedObject::read_whole(self, key).await?;
+        self.render(if whole.reply.members.is_some() { whole } else { object }).await
     }
 
     /// The first operation of [`Self::get`]. It is the only one unless the object has entries.
@@ -113,14 +124,19 @@ impl Db<'_> {
         key: &ObjectKey,
         reply: GetResponse,
     ) -> Result<GetResponse, Error> {
-        if reply.state.entries().is_empty() {
-            return Ok(reply);
-        }
         let mut object = TypedObject::new(self, key, reply);
         if object.head.container(self.now()).is_some()
             && let Some(whole) = object.reread_whole().await?
         {
             object = whole;
+        }
+        self.render(object).await
+    }
+
+    /// Turns a typed object into a plain value with its JSON.
+    async fn render(&self, object: TypedObject<'_>) -> Result<GetResponse, Error> {
+        if object.reply.state.entries().is_empty() {
+            return Ok(GetResponse { members: None, ..object.reply });
         }
         let content = match object.value(MAX_DOCUMENT_BYTES).await? {
             Some(document) => {

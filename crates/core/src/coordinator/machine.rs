@@ -8,7 +8,7 @@ use crate::protocol::message::RequestId;
 use crate::protocol::request::{
     ClientRequestId, GetResponse, Operation, PutRequest, RequestError, Response,
 };
-use crate::quorum::QuorumSettings;
+use crate::quorum::{Level, QuorumSettings};
 use crate::ring::{Ring, RingVersion};
 
 use super::Progress;
@@ -75,8 +75,9 @@ pub struct ExactDelete {
     pub context: Option<Context>,
     /// The write that deletes the collection by a floor, if it can't be exact.
     pub fallback: PutRequest,
-    /// Whether all primaries are read, since a quorum was behind the context.
-    pub reads_all: bool,
+    /// Replaces the request's read quorum: `One` after too few primaries have responded, and `All` after those that did
+    /// were behind the context.
+    pub r: Option<Level>,
 }
 
 #[derive(Clone, Debug)]

@@ -13,8 +13,8 @@ use crate::access::Denied;
 use crate::lifecycle::InactiveReason;
 use crate::object::context::{ContextError, SealedContext};
 use crate::object::{
-    BucketName, Content, Generation, Key, ObjectDigest, ObjectKey, ObjectState, StrongState, Value,
-    VersionCounts,
+    BucketName, Cell, Content, Entry, Generation, Key, ObjectDigest, ObjectKey, ObjectState,
+    StrongState, Value, VersionCounts,
 };
 use crate::protocol::changes::{ChangesPage, ChangesRequest};
 use crate::protocol::collect::CollectRound;
@@ -27,7 +27,7 @@ use crate::strong::{Refusal, Work};
 use crate::time::{Deadline, Stamp, WallTime};
 use crate::token::PartitionCount;
 use crate::token::{Partition, Token};
-use crate::types::{Change, Command, Receipt, Seen, TypeError};
+use crate::types::{Change, Command, Head, Receipt, Seen, TypeError};
 
 /// Identifies a request from this node's own APIs, so that the reply reaches the right connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -379,6 +379,18 @@ pub struct GetResponse {
 }
 
 impl GetResponse {
+    /// Whether the row looks expired, while a primary that was not read may have a renewal. For example, the other two
+    /// have just restarted, and their hints are still on the way.
+    pub fn may_miss_renewal(&self, now: WallTime) -> bool {
+        let has_passed = |entry: &Entry| matches!(entry.cell, Cell::Expiry(Some(at)) if at <= now);
+        // Most rows need no head for this.
+        let may_have_expired =
+            !self.state.siblings().is_empty() || self.state.entries().iter().any(has_passed);
+        may_have_expired
+            && self.replicas.primaries < self.replicas.existing
+            && Head::from_state(&self.state).has_row_expired(&self.state, now)
+    }
+
     /// The response for an object that no replica has.
     pub fn unwritten() -> Self {
         Self {

@@ -194,8 +194,10 @@ impl Shard {
         env: &mut Env<'_>,
     ) {
         let mut rows = read.take_seen_members().unwrap_or_default().into_iter();
-        if rows.len() < commands.iter().map(|pending| pending.command().members.len()).sum() {
-            // The rows are too large for one snapshot, so their writers read them one by one.
+        // Their writers read rows that are too large for one snapshot, and ask all primaries about an expiry.
+        if rows.len() < commands.iter().map(|pending| pending.command().members.len()).sum()
+            || read.may_miss_renewal(env.now.wall)
+        {
             for pending in commands {
                 self.fail_command(pending, TypeError::Unsure.into(), env);
             }

@@ -5,7 +5,8 @@
 //! a collection:                read the head -> read all members -> remove them in one command, or else set a floor
 //! ```
 //!
-//! A delete whose context lists members skips the first read.
+//! A delete whose context lists members skips the first read. A floor would also remove the items that were added beyond a
+//! split, so a single primary is enough for it, and it is refused if the primaries in reach lack what it must remove.
 
 use std::sync::Arc;
 
@@ -21,14 +22,14 @@ use crate::object::ConflictRule;
 use crate::object::context::{Context, SealedContext};
 use crate::protocol::effect::DiskLevel;
 use crate::protocol::request::{
-    ClientRequestId, GetResponse, NewValue, Operation, Precedence, PutRequest,
+    ClientRequestId, GetResponse, NewValue, Operation, Precedence, PutRequest, RequestError,
 };
 use crate::protocol::snapshot::MemberQuery;
 use crate::quorum::{Level, QuorumMode, QuorumSettings};
 use crate::ring::RingVersion;
 use crate::step::Env;
 use crate::time::Deadline;
-use crate::types::{Change, Head, Removal, RemovalPlan, deleted_runs};
+use crate::types::{Change, Head, Removal, RemovalPlan, TypeError, deleted_runs};
 
 /// Whether a put is a delete whose context lists the members of a collection.
 pub(super) fn deletes_members(put: &PutRequest) -> bool {
@@ -36,9 +37,9 @@ pub(super) fn deletes_members(put: &PutRequest) -> bool {
         && put.context.as_ref().is_some_and(SealedContext::lists_members)
 }
 
-/// The reads of an exact delete leave half of its time to the floor.
-fn read_deadline(info: &RequestInfo) -> Deadline {
-    info.deadline_after_eighths(4)
+/// The first read of an exact delete leaves half of the time to the next steps.
+fn read_deadline(delete: &ExactDelete) -> Deadline {
+    delete.info.deadline_after_eighths(if delete.r.is_none() { 4 } else { 6 })
 }
 
 impl Shard {
@@ -69,7 +70,7 @@ impl Shard {
         if is_bulk || !is_collection {
             return self.write_delete(&info, client, fallback, env);
         }
-        let delete = ExactDelete { info, client, context: None, fallback, reads_all: false };
+        let delete = ExactDelete { info, client, context: None, fallback, r: None };
         self.read_members(Box::new(delete), env);
     }
 
@@ -87,20 +88,20 @@ impl Shard {
             // The write reports what is wrong with it.
             return self.write_delete(&info, client, put, env);
         }
-        let delete = ExactDelete { info, client, context, fallback: put, reads_all: false };
+        let delete = ExactDelete { info, client, context, fallback: put, r: None };
         self.read_members(Box::new(delete), env);
     }
 
     fn read_members(&mut self, delete: Box<ExactDelete>, env: &mut Env<'_>) {
-        let deadline = read_deadline(&delete.info);
+        let deadline = read_deadline(&delete);
         if self.shared.view.common_format < DataFormat::THIRD
             || self.shared.disk >= DiskLevel::Reserve
-            || deadline.is_expired(env.now.instant)
+            || delete.context.is_none() && deadline.is_expired(env.now.instant)
         {
             return self.write_delete(&delete.info, delete.client, delete.fallback, env);
         }
         let PutRequest { key, quorum, .. } = &delete.fallback;
-        let r = if delete.reads_all { Some(Level::All) } else { quorum.r };
+        let r = delete.r.or(quorum.r);
         let request = GetRequest {
             key: key.clone(),
             members: Some(Arc::new(MemberQuery::All)),
@@ -124,7 +125,7 @@ impl Shard {
         result: Result<Box<GetResponse>, ReadFailure>,
         env: &mut Env<'_>,
     ) {
-        let has_time = read_deadline(&delete.info).remaining(env.now.instant) > MAX_BACKOFF;
+        let has_time = read_deadline(&delete).remaining(env.now.instant) > MAX_BACKOFF;
         let plan = match result {
             Ok(read) => read.member_rows().map_or(RemovalPlan::Floor, |page| {
                 Removal::plan(read.seen(), page, delete.context.as_ref(), env.now.wall)
@@ -139,6 +140,16 @@ impl Shard {
                 let ring = RingVersion::NONE;
                 return self.postpone(Postponed { info, request, ring, error }, env);
             }
+            Err(ReadFailure { error, .. })
+                if delete.context.is_some() && !matches!(error, RequestError::Damaged(_)) =>
+            {
+                if delete.r.is_none() && error.is_unavailable() {
+                    delete.r = Some(Level::One);
+                    return self.read_members(delete, env);
+                }
+                let origin = PutOrigin::Client(delete.client);
+                return origin.reply(Err(error), &mut self.shared.context(env));
+            }
             Err(_) => RemovalPlan::Floor,
         };
         let put = match plan {
@@ -146,11 +157,15 @@ impl Shard {
                 let value = NewValue::Command(Box::new(removal.into_command()));
                 PutRequest { value, ..delete.fallback }
             }
-            RemovalPlan::Behind if !delete.reads_all => {
-                delete.reads_all = true;
+            RemovalPlan::Behind { .. } if delete.r != Some(Level::All) => {
+                delete.r = Some(Level::All);
                 return self.read_members(delete, env);
             }
-            RemovalPlan::Behind | RemovalPlan::Floor => delete.fallback,
+            RemovalPlan::Behind { is_floor_safe: false } => {
+                let origin = PutOrigin::Client(delete.client);
+                return origin.reply(Err(TypeError::Unsure.into()), &mut self.shared.context(env));
+            }
+            RemovalPlan::Behind { .. } | RemovalPlan::Floor => delete.fallback,
         };
         self.write_delete(&delete.info, delete.client, put, env);
     }

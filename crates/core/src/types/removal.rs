@@ -38,7 +38,10 @@ pub struct Removal {
 pub enum RemovalPlan {
     Exact(Box<Removal>),
     /// The context has seen writes that the read has missed. Its fingerprints can't remove those.
-    Behind,
+    Behind {
+        /// Whether the context's floor would spare all members that it doesn't list.
+        is_floor_safe: bool,
+    },
     Floor,
 }
 
@@ -73,8 +76,12 @@ impl Removal {
         if context.is_some_and(|context| context.members.is_none()) {
             return RemovalPlan::Floor;
         }
-        if context.is_some_and(|context| !head.state.vector().includes(&context.vector)) {
-            return RemovalPlan::Behind;
+        if let Some(context) = context
+            && !head.state.vector().includes(&context.vector)
+        {
+            return RemovalPlan::Behind {
+                is_floor_safe: is_floor_safe(&head.state, page, context),
+            };
         }
         let Some(mut removal) = Self::new(head, wall) else { return RemovalPlan::Floor };
         let container = removal.deletion.container;
@@ -155,6 +162,23 @@ pub fn member_fingerprints<'a>(
         members.map(|(key, row)| fingerprint(key, row, head.floor)).collect();
     fingerprints.sort_unstable();
     Some(fingerprints.into())
+}
+
+/// For example, a cart is read in one region and deleted in another, which is cut off and has an older item of its own.
+fn is_floor_safe<'a>(
+    head: &ObjectState,
+    page: impl Iterator<Item = (&'a ObjectKey, &'a ObjectState)> + Clone,
+    context: &Context,
+) -> bool {
+    let head = Head::from_state(head);
+    let Some(container) = head.stored_container() else { return true };
+    let listed = context.members.as_deref().unwrap_or_default();
+    live_members(page, container, head.floor).all(|(key, row)| {
+        listed.binary_search(&fingerprint(key, row, head.floor)).is_ok()
+            || Row::new(row, Some(head.floor))
+                .live_entries()
+                .all(|entry| entry.since > context.stamp)
+    })
 }
 
 fn is_live(key: &ObjectKey, row: &ObjectState, container: Container, floor: Stamp) -> bool {

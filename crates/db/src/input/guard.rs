@@ -199,7 +199,7 @@ impl InputGuard {
         }
     }
 
-    /// Whether the read is the short probe of a replacement, which goes on with a floor if its primaries are silent.
+    /// Whether the read is a short probe, whose request goes on if its primaries are silent.
     #[inline]
     fn is_probe(&self, operation: &Operation, timeout: Duration) -> bool {
         matches!(operation, Operation::Get { members: Some(members), quorum, .. }

@@ -5,7 +5,7 @@
 //! | none, or a small collection of that type | one command, which also removes the members that were read | the new members in parts, then that removal |
 //! | a large collection of that type | one command, with a floor | the new members in parts, then the floor |
 //! | any other | one command, with a floor | the floor with the first part |
-//! | any of that type, if a context's members are not listed or can't be read | one command, then the context's floor | the new members in parts, then that floor |
+//! | any of that type, if a context's members are not listed, or are damaged | one command, then the context's floor | the new members in parts, then that floor |
 //!
 //! So a member of both the old and the new collection is never missing.
 
@@ -146,9 +146,12 @@ impl<'a> Replacement<'a> {
         let reader = self.db.with_budget(&scope);
         let mut read = self.read(&reader, None).await?;
         let mut plan = self.plan(&read);
-        if matches!(plan, RemovalPlan::Behind) {
+        if matches!(plan, RemovalPlan::Behind { .. }) {
             read = self.read(&reader, Some(Level::All)).await?;
             plan = self.plan(&read);
+        }
+        if matches!(plan, RemovalPlan::Behind { is_floor_safe: false }) {
+            return Err(TypeError::Unsure.into());
         }
         let Some(old) = self.choose(&read, plan) else { return Ok(None) };
         match self.write(&read, old).await {
@@ -160,18 +163,24 @@ impl<'a> Replacement<'a> {
         }
     }
 
-    /// Reads all members from primaries, or only the head if too few of them respond.
+    /// Reads all members from primaries. If too few of them respond, the head is enough for a floor. But that would also
+    /// remove members which a context doesn't list, so one primary must do then.
     async fn read(&self, db: &Db<'_>, r: Option<Level>) -> Result<GetResponse, Error> {
         let may_ask_fewer = r.is_some() || db.uses_fallbacks(self.key.bucket());
         let reader = if may_ask_fewer { db.probe() } else { db.clone() };
-        let r = r.or(db.quorum.r);
-        let strict = QuorumSettings { r, mode: Some(QuorumMode::Strict), ..db.quorum };
-        match reader.with_quorum(strict).get_rows(self.key.clone(), Some(MemberQuery::All)).await {
-            Err(error) if may_ask_fewer && error.is_unavailable() => {
-                db.get_row(self.key.clone()).await
-            }
+        let lists_members = self.seen.as_ref().is_some_and(|seen| seen.members.is_some());
+        match self.read_members(&reader, r).await {
+            Err(error) if !may_ask_fewer || !error.is_unavailable() => Err(error),
+            Err(_) if !lists_members => db.get_row(self.key.clone()).await,
+            Err(_) => self.read_members(&db.before_write(), r.or(Some(Level::One))).await,
             result => result,
         }
+    }
+
+    async fn read_members(&self, db: &Db<'_>, r: Option<Level>) -> Result<GetResponse, Error> {
+        let r = r.or(db.quorum.r);
+        let strict = QuorumSettings { r, mode: Some(QuorumMode::Strict), ..db.quorum };
+        db.clone().with_quorum(strict).get_rows(self.key.clone(), Some(MemberQuery::All)).await
     }
 
     fn plan(&self, read: &GetResponse) -> RemovalPlan {

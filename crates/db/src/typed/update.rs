@@ -13,6 +13,7 @@ mod row_by_row;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use bytes::Bytes;
 use stator_core::feature::{DataFormat, Feature};
@@ -21,7 +22,9 @@ use stator_core::object::{Amount, Cell, Container, ObjectKey, ObjectState};
 use stator_core::protocol::request::{
     GetResponse, NewValue, Precedence, PutResponse, RequestError,
 };
+use stator_core::protocol::snapshot::MemberQuery;
 use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
+use stator_core::ring::view::Suspicion;
 use stator_core::time::{Stamp, WallTime};
 use stator_core::types::{
     Basis, Change, Command, Document, Edit, Head, Kind, Removal, Score, Seen, TypeError,
@@ -31,6 +34,9 @@ use stator_core::types::{
 use super::command::{self, CommandWriter, fits_one_command};
 use super::{MAX_ATTEMPTS, TypedObject, read_rows, replace};
 use crate::{Db, Error, Expiry, MEMBER_BYTES};
+
+/// How long [`find_renewal`] waits while a node may be silent. The first increment of each rate limit's window waits that long.
+const DOUBTFUL_PROBE_TIMEOUT: Duration = Duration::from_millis(25);
 
 /// The result of an update. For a set or map, `before` and `after` contain only the members that the update
 /// touches.
@@ -45,7 +51,7 @@ pub struct UpdateOutcome {
 }
 
 impl UpdateOutcome {
-    /// The counter's total, or 0 if it has since been deleted or has expired.
+    /// The counter's total, or 0 if it has since been deleted.
     pub fn sum(&self) -> Amount {
         if let Some(Document::Counter(sum)) = self.after { sum } else { Amount::default() }
     }
@@ -229,9 +235,8 @@ impl<'a> Updater<'a> {
         let command = Command { head: Some(change), basis, ..Command::default() };
         let (ack, receipt) = command::send(self.db, self.key, None, command).await?;
         let head = receipt.head.as_ref().ok_or(Error::UnexpectedResponse)?;
-        let now = self.db.now();
-        let value = |row| Head::from_state(row).live(now).cloned();
-        Ok(UpdateOutcome { before: value(&head.before), after: value(&head.after), ack: Some(ack) })
+        let before = Head::from_state(&head.before).live(self.db.now()).cloned();
+        Ok(UpdateOutcome { before, after: written_value(&head.after), ack: Some(ack) })
     }
 
     async fn add_unread_members(
@@ -281,7 +286,7 @@ impl<'a> Updater<'a> {
             self.check_tallies(&change, since)?;
         }
         let ack = put(self.db, self.key.clone(), change).await?;
-        let after = Head::from_state(&written_row(&ack)).live(self.db.now()).cloned();
+        let after = written_value(&written_row(&ack));
         Ok(UpdateOutcome { before, after, ack: Some(ack) })
     }
 
@@ -397,7 +402,7 @@ impl<'a> Updater<'a> {
         if is_exact && !object.was_read_from_primaries() {
             // A single primary may have missed members, which the mark would put at risk.
             let strict = QuorumSettings { mode: Some(QuorumMode::Strict), ..self.db.quorum };
-            let db = self.db.first_attempt().with_quorum(strict);
+            let db = self.db.before_write().with_quorum(strict);
             match TypedObject::new(&db, self.key, object.reply.clone()).is_empty_collection().await
             {
                 Ok(true) => {}
@@ -454,7 +459,7 @@ impl<'a> Updater<'a> {
             return false;
         }
         let is_empty = async |quorum| {
-            let db = self.db.first_attempt().with_quorum(quorum);
+            let db = self.db.before_write().with_quorum(quorum);
             let object = TypedObject::new(&db, self.key, object.reply.clone());
             object.is_empty_collection().await == Ok(true)
         };
@@ -525,8 +530,8 @@ async fn read_or_assume_unwritten<'a>(
     allows_blind: bool,
 ) -> Result<(TypedObject<'a>, Vec<Seen>), Error> {
     let may_be_blind = allows_blind && db.is_sloppy(key.bucket());
-    let reader = if may_be_blind { db.first_attempt() } else { db.clone() };
-    let (head, rows) = match read_rows(&reader, key, container, names).await {
+    let reader = if may_be_blind { db.before_write() } else { db.clone() };
+    let (mut head, rows) = match read_rows(&reader, key, container, names).await {
         Err(error) if may_be_blind && error.is_unavailable() => {
             (GetResponse::unwritten(), Vec::new())
         }
@@ -535,7 +540,30 @@ async fn read_or_assume_unwritten<'a>(
     if !allows_blind {
         head.require_primary()?;
     }
+    if head.may_miss_renewal(db.now()) {
+        head = Box::pin(find_renewal(db, key)).await?.unwrap_or(head);
+    }
     Ok((TypedObject::new(db, key, head), rows))
+}
+
+/// An update deletes an expired value for good, so a quorum's word is not enough. Returns the head if it turns out to be
+/// alive. A primary that doesn't respond can't hold up the update.
+async fn find_renewal(db: &Db<'_>, key: &ObjectKey) -> Result<Option<GetResponse>, Error> {
+    let all = QuorumSettings { r: Some(Level::All), mode: Some(QuorumMode::Strict), ..db.quorum };
+    let is_any_silent = db.node.view().suspected.values().any(|state| *state == Suspicion::Doubted);
+    let mut probe = db.probe();
+    if is_any_silent {
+        let timeout = probe.remaining().min(DOUBTFUL_PROBE_TIMEOUT);
+        probe = probe.with_total_timeout(timeout);
+    }
+    match probe.with_quorum(all).get_rows(key.clone(), Some(MemberQuery::All)).await {
+        Ok(read) if Head::from_state(&read.state).has_row_expired(&read.state, db.now()) => {
+            Ok(None)
+        }
+        Ok(read) => Ok(Some(GetResponse { members: None, ..read })),
+        Err(error) if error.is_unavailable() => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 /// Whether an update can be applied without a read. A removal can't, since it affects only observed members.
@@ -623,6 +651,12 @@ pub(super) fn row_change(update: &Update, name: &Bytes) -> Change {
         _ => change.edits.push(Edit::Clear(None)),
     }
     change
+}
+
+/// The value that an update has left, even if it has expired since. Otherwise the last increment of a rate limit's window
+/// would report 0.
+fn written_value(head: &ObjectState) -> Option<Document> {
+    Head::from_state(head).value
 }
 
 fn written_row(ack: &PutResponse) -> ObjectState {

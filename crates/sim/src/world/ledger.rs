@@ -20,6 +20,7 @@ use stator_db::{Db, Error, Expiry, Node, json};
 use super::World;
 use super::tasks::SimulatedNode;
 use crate::event::{DisplayKey, Event};
+use crate::faults::FaultKind;
 use crate::rng::Rng;
 
 const MEAN_INTERVAL: Duration = Duration::from_secs(2);
@@ -48,6 +49,8 @@ pub(super) enum Pattern {
 pub(super) enum Conditions {
     /// No fault, and one region.
     Healthy,
+    /// One region, whose disks were neither full nor damaged. A checkout needs no floor there.
+    SoundDisks,
     Any,
 }
 
@@ -195,7 +198,7 @@ impl Episode {
                 let sum: i64 = maps.map(|map| count(map.as_ref())).sum();
                 Box::new(move |number| (sum / BASE.pow(number) % BASE) as usize)
             }
-            Pattern::Checkout if remains.has_floor && !is_healthy => return None,
+            Pattern::Checkout if remains.has_floor && conditions == Conditions::Any => return None,
             Pattern::Checkout => {
                 let all = [items(remains.value.as_ref()), record.ordered.clone()].concat();
                 Box::new(move |number| all.iter().filter(|item| **item == number).count())
@@ -305,9 +308,20 @@ impl World {
     }
 
     pub(super) fn check_ledger(&mut self) {
+        let causes = [FaultKind::DiskFull, FaultKind::CorruptObject, FaultKind::DamagedBlock];
+        let needs_floors = self
+            .faults
+            .counts()
+            .iter()
+            .any(|(kind, count)| *count > 0 && (causes.contains(kind) || kind.needs_regions()));
+        let conditions = if needs_floors || self.layout.ring.has_several_regions() {
+            Conditions::Any
+        } else {
+            Conditions::SoundDisks
+        };
         for episode in self.ledger.take().into_iter().flat_map(|ledger| ledger.episodes) {
             self.stats.episodes_checked += 1;
-            let violation = self.check_episode(&episode, Conditions::Any);
+            let violation = self.check_episode(&episode, conditions);
             self.history.ledger.extend(violation);
         }
     }

@@ -76,7 +76,7 @@ pub(super) struct SimulatedNode {
     mailbox: Arc<Mutex<Mailbox>>,
     /// The age of the task's input, which has all arrived when the task starts.
     age: Arc<Mutex<InputAge>>,
-    /// Present for a command in a pipeline.
+    /// Present for a command in a pipeline, or a guarded request.
     guard: Option<Arc<InputGuard>>,
 }
 
@@ -101,6 +101,12 @@ struct Slot {
 impl SimulatedNode {
     pub(super) fn db(&self) -> Db<'_> {
         Db::new(self, TIMEOUT, MAX_VALUE_BYTES)
+    }
+
+    /// Guards a single request, as the HTTP API does.
+    #[cfg(test)]
+    pub(super) fn for_request(&self) -> Self {
+        Self { guard: Some(Arc::new(InputGuard::new(TIMEOUT))), ..self.clone() }
     }
 
     pub(super) fn for_pipelined_command(&self, command: &Command) -> Self {

@@ -11,6 +11,7 @@ use crate::encoded::EncodedState;
 use crate::object::{DecodeError, Generation, ObjectKey, ObjectState};
 use crate::protocol::request::{GetResponse, ListEntry, ListPosition, RequestError};
 use crate::protocol::snapshot::{MemberQuery, Snapshot};
+use crate::types::Head;
 
 impl Get {
     pub(super) fn merge_snapshots(
@@ -28,8 +29,11 @@ impl Get {
         let damaged = |error: DecodeError| RequestError::Damaged(error.to_string());
         let head = merge_heads(snapshots()).map_err(damaged)?;
         let mut response = self.response(head.decode().map_err(damaged)?, head.digest());
-        let has_primaries = self.replica_counts().primaries >= self.tally.thresholds().total;
-        if (has_primaries || *query != MemberQuery::All)
+        let primaries = self.replica_counts().primaries;
+        // A single primary may have missed the delete that a fallback shows in the head.
+        let has_primaries = primaries >= self.tally.thresholds().total
+            || primaries > 0 && !Head::from_state(&response.state).is_deleted;
+        if (*query != MemberQuery::All || has_primaries)
             && snapshots().all(|snapshot| snapshot.members.is_some())
         {
             response.members = Some(merge_members(snapshots(), query).map_err(damaged)?);

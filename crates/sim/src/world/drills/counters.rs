@@ -481,3 +481,18 @@ fn write_from_before_drop_overwrites_no_later_one_of_slow_client() {
         assert_eq!(drill.get(2, &lock()).as_deref(), Ok("1"));
     });
 }
+
+#[test]
+fn increment_reports_its_total_although_the_counter_expires_meanwhile() {
+    run_drill(3, 1, |drill| {
+        for millis in 0..50 {
+            let key = key("default", format!("window {millis}"));
+            let end = drill.in_seconds(2);
+            drill.update(0, &key, add(1), Expiry::At(end));
+            let left = Duration::from_millis(end.as_millis() - drill.in_seconds(0).as_millis());
+            drill.advance(left.saturating_sub(Duration::from_millis(millis)));
+            let total = drill.call(0, async move |db| db.increment(&key, 1).await);
+            assert!(matches!(total, Ok(1 | 2)), "{millis} ms before the end: {total:?}");
+        }
+    });
+}

@@ -1,8 +1,11 @@
 //! The side of a split that has none of a key's primaries. It sees only its own writes to that key (rule 24).
 
+use std::time::Duration;
+
 use stator_core::object::{Metadata, ObjectKey, Sketch, Value};
-use stator_core::types::{Document, Kind, Tally, Update};
-use stator_db::{Error, Expiry, Mutation, json};
+use stator_core::quorum::{Level, QuorumSettings};
+use stator_core::types::{Document, Head, Kind, Tally, Update};
+use stator_db::{Error, Expiry, Mutation, Preconditions, json};
 
 use super::regions::run_regions;
 use super::{Drill, add, key, run_drill};
@@ -130,6 +133,48 @@ fn addition_does_not_shorten_the_life_of_an_unseen_value() {
         for (name, addition, lifetime) in &keys {
             assert_eq!(drill.get(primary, name), Ok(addition.expected(5)), "{name}, {lifetime:?}");
         }
+    });
+}
+
+#[test]
+fn checkout_at_a_single_primary_spares_the_other_sides_items() {
+    let insert = |item: &'static str| Update::Members([(item.into(), true)].into());
+    run_drill(5, 1, |drill| {
+        let [deleted, replaced, moved] =
+            ["deleted", "put", "moved"].map(|name| key("default", name));
+        let nodes = drill.nodes_for(&deleted);
+        let [near, far] = [nodes[3], nodes[1]];
+        let expires_at = drill.in_seconds(3_600);
+        for cart in [&deleted, &replaced, &moved] {
+            drill.update(far, cart, insert("apple"), Expiry::At(expires_at));
+        }
+        drill.wait(1);
+        cut_off(drill, [nodes[0], near]);
+        for (node, item) in [(far, "pear"), (near, "plum")] {
+            for cart in [&deleted, &replaced, &moved] {
+                drill.update(node, cart, insert(item), Expiry::At(expires_at));
+            }
+        }
+        let mut check_out = |reader: usize, writer: usize, cart: &ObjectKey, mutation: Mutation| {
+            let [read, written] = [cart.clone(), cart.clone()];
+            let read = drill.call(reader, async move |db| db.get(&read).await);
+            let context = read.expect("a primary responds").context;
+            let preconditions = Preconditions { context, ..Preconditions::default() };
+            drill.call(writer, async move |db| db.write(written, mutation, preconditions).await)
+        };
+        let metadata = Metadata { content_type: json::MEDIA_TYPE.into(), ..Metadata::default() };
+        let put = Mutation::Put(Value { bytes: r#"["fig"]"#.into(), metadata }, Expiry::Never);
+        assert_eq!(check_out(near, near, &deleted, Mutation::Delete).map(drop), Ok(()));
+        assert_eq!(check_out(near, near, &replaced, put.clone()).map(drop), Ok(()));
+        // The other side can't remove the plum, which it lacks.
+        assert_unavailable(&check_out(near, far, &moved, Mutation::Delete));
+        assert_unavailable(&check_out(near, far, &moved, put));
+        drill.wait(90);
+        assert_eq!(drill.get(far, &deleted).as_deref(), Ok(r#"["pear"]"#));
+        assert_eq!(drill.get(far, &replaced).as_deref(), Ok(r#"["fig","pear"]"#));
+        assert_eq!(drill.get(far, &moved).as_deref(), Ok(r#"["apple","pear","plum"]"#));
+        let head = drill.call(far, async move |db| db.get_row(deleted).await).expect("all is well");
+        assert_eq!(Head::from_state(&head.state).expires_at, Some(expires_at));
     });
 }
 
@@ -453,6 +498,43 @@ fn delete_is_refused_unless_it_also_removes_unseen_data() {
         drill.wait(60);
         for (name, ..) in cases.iter().filter(|(.., goes_by_clock)| *goes_by_clock) {
             assert_eq!(drill.get(primary, name).as_deref(), Ok(""), "{name}");
+        }
+    });
+}
+
+#[test]
+fn update_finds_the_renewal_that_two_returned_primaries_have_missed() {
+    run_drill(5, 1, |drill| {
+        let nodes = drill.nodes_for(&key("default", "any"));
+        let keys = keys_for(&[()]);
+        let soon = Expiry::At(drill.in_seconds(40));
+        for (name, addition, ()) in &keys {
+            drill.update(nodes[0], name, addition.update(drill, 1), soon);
+        }
+        drill.wait(1);
+        drill.split(&nodes[..2], 60);
+        drill.wait(25);
+        let renewal = Mutation::Renew(Some(drill.in_seconds(3_600)));
+        for (name, ..) in &keys {
+            assert_eq!(drill.write(nodes[2], name, renewal.clone()), Ok(()));
+        }
+        // The third primary is back in reach, but the hints are not.
+        for fallback in &nodes[3..] {
+            drill.split(&[*fallback], 120);
+        }
+        drill.wait(35);
+        let all = QuorumSettings { r: Some(Level::All), ..QuorumSettings::default() };
+        while drill.call(nodes[0], async move |db| {
+            db.with_quorum(all).get_row(key("default", "any")).await.is_err()
+        }) {
+            drill.advance(Duration::from_millis(10));
+        }
+        for (name, addition, ()) in &keys {
+            drill.update(nodes[0], name, addition.update(drill, 2), Expiry::Never);
+        }
+        drill.wait(180);
+        for (name, addition, ()) in &keys {
+            assert_eq!(drill.get(nodes[2], name), Ok(addition.expected(2)), "{name}");
         }
     });
 }

@@ -13,7 +13,7 @@ use crate::world::connections::Pipeline;
 const SLOW: Duration = Duration::from_millis(700);
 const STRONG: u8 = database::FIRST_STRONG;
 
-fn pipeline(database: u8, lines: &[&str]) -> Pipeline {
+pub(super) fn pipeline(database: u8, lines: &[&str]) -> Pipeline {
     let lines = lines.iter().map(|&line| line.to_owned()).collect();
     Pipeline { database, lines, ..Pipeline::default() }
 }
@@ -39,7 +39,7 @@ fn text(result: Result<Reply, Failure>) -> String {
 
 impl Drill {
     /// Sends a pipeline, and waits only for that one.
-    fn run_pipeline(&mut self, node: usize, pipeline: Pipeline) -> Vec<String> {
+    pub(super) fn run_pipeline(&mut self, node: usize, pipeline: Pipeline) -> Vec<String> {
         let count = pipeline.lines.len();
         let progress = self.world.send_pipeline(node, pipeline);
         self.wait_until(|_| progress.results.borrow().len() == count);

@@ -11,12 +11,15 @@ use stator_core::protocol::request::{ClientResult, Operation, Outcome};
 use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::types::{Document, Kind, Update};
 use stator_db::{Db, Error, Expiry, Mutation, Put, json};
+use stator_redis::database;
 
 use super::failing_node::FailingNode;
+use super::old_input::pipeline;
 use super::regions::run_regions;
 use super::{Drill, SimulatedNode, add, in_field, key, run_drill, run_drill_on};
 use crate::release::Release;
 use crate::rng::Rng;
+use crate::world::connections::Pipeline;
 use crate::world::ledger::{Conditions, Episode, Pattern};
 use crate::world::tasks::TIMEOUT;
 
@@ -432,5 +435,113 @@ fn increments_in_one_batch_get_their_own_totals() {
         totals.sort_unstable();
         assert_eq!(totals, (1..=64).collect::<Vec<_>>());
         assert_eq!(drill.get(1, &hits).as_deref(), Ok("64"));
+    });
+}
+
+#[test]
+fn store_onto_its_own_source_keeps_a_concurrent_addition() {
+    let cases = [
+        ["SADD # a", "SUNIONSTORE # # other", "SADD # new", "SISMEMBER # new"],
+        ["ZADD # 8 a", "ZUNIONSTORE # 1 # WEIGHTS 0.5", "ZADD # 1 new", "ZREM # new"],
+        ["ZADD # 8 b", "ZUNIONSTORE # 2 # other", "ZINCRBY # 5 b", "ZCOUNT # 14 14"],
+        [
+            "ZADD # 8.5 a",
+            "ZUNIONSTORE # 1 # WEIGHTS 0.5",
+            "ZINCRBY # 100 a",
+            "ZCOUNT # 54.25 104.25",
+        ],
+    ];
+    run_drill(3, 1, |drill| {
+        let databases = [0, database::FIRST_STRONG];
+        let all = databases.into_iter().flat_map(|number| cases.map(|lines| (number, lines)));
+        for (index, (number, lines)) in all.enumerate() {
+            drill.run_pipeline(0, pipeline(number, &["SADD other b"]));
+            for millis in 0..30 {
+                let name = format!("{index}-{millis}");
+                let [create, store, add, check] =
+                    lines.map(|line| pipeline(number, &[&line.replace('#', &name)]));
+                drill.run_pipeline(0, create);
+                let delay = Duration::from_millis(millis);
+                drill.world.send_pipeline(0, Pipeline { delay, ..store });
+                drill.run_pipeline(1, Pipeline { delay: Duration::from_millis(15), ..add });
+                drill.world.finish_tasks();
+                assert_eq!(drill.run_pipeline(2, check), ["1"], "{name}");
+            }
+        }
+    });
+}
+
+#[test]
+fn strong_rename_leaves_each_increment_under_one_name() {
+    run_drill(3, 1, |drill| {
+        for millis in 0..30 {
+            let strong = |line: &str| {
+                pipeline(database::FIRST_STRONG, &[&line.replace('#', &millis.to_string())])
+            };
+            drill.run_pipeline(0, strong("INCRBY from# 10"));
+            drill.world.send_pipeline(0, strong("RENAME from# to#"));
+            let delay = Duration::from_millis(millis);
+            drill.run_pipeline(1, Pipeline { delay, ..strong("INCR from#") });
+            drill.world.finish_tasks();
+            let values = ["GET from#", "GET to#"].map(|line| drill.run_pipeline(2, strong(line)));
+            let values = values.concat();
+            assert!(values == ["nil", "11"] || values == ["1", "10"], "{millis} ms: {values:?}");
+        }
+    });
+}
+
+#[test]
+fn store_onto_its_own_source_outlives_the_old_expiry() {
+    run_drill(3, 1, |drill| {
+        drill.run_pipeline(0, pipeline(0, &["SADD other b"]));
+        for millis in 1..60 {
+            let lines =
+                ["DEL k", "SADD k a", &format!("PEXPIRE k {millis}"), "SUNIONSTORE k k other"];
+            drill.run_pipeline(0, pipeline(0, &lines));
+            drill.wait(1);
+            assert_eq!(
+                drill.run_pipeline(1, pipeline(0, &["SISMEMBER k b"])),
+                ["1"],
+                "{millis} ms"
+            );
+        }
+    });
+}
+
+#[test]
+fn only_one_of_two_strong_renames_succeeds() {
+    run_drill(3, 1, |drill| {
+        let strong = |line| pipeline(database::FIRST_STRONG, &[line]);
+        drill.run_pipeline(0, strong("SET batch 5"));
+        let first = drill.world.send_pipeline(0, strong("RENAME batch first"));
+        let second = drill.world.send_pipeline(1, strong("RENAME batch second"));
+        drill.world.finish_tasks();
+        let results = [first.results.take(), second.results.take()];
+        assert_eq!(results.iter().flatten().filter(|result| result.is_ok()).count(), 1);
+    });
+}
+
+#[test]
+fn checkout_beyond_a_cut_is_refused_instead_of_removing_an_unread_item() {
+    run_regions(&[3, 3], |drill| {
+        let cart = key("default", "cart");
+        drill.update(0, &cart, insert("apple"), Expiry::Never);
+        drill.wait(2);
+        drill.split(&[3, 4, 5], 20);
+        drill.update(3, &cart, insert("pear"), Expiry::Never);
+        drill.wait(2);
+        drill.update(0, &cart, insert("plum"), Expiry::Never);
+        let read = cart.clone();
+        let context =
+            drill.call(0, async move |db| db.get(&read).await).expect("it is read").context;
+        let delete = |drill: &mut Drill| {
+            let cart = cart.clone();
+            let context = context.clone();
+            drill.call(3, async move |db| db.delete(cart, context).await.map(drop))
+        };
+        assert_eq!(delete(drill).map_err(|error| error.outcome()), Err(Outcome::Refused));
+        drill.wait(90);
+        assert_eq!(delete(drill), Ok(()));
+        assert_eq!(drill.get(3, &cart).as_deref(), Ok(r#"["pear"]"#));
     });
 }

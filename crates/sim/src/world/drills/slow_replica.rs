@@ -5,9 +5,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use stator_core::object::ObjectKey;
+use stator_core::types::Update;
 use stator_db::{Db, Expiry, Node};
 
-use super::{Drill, SimulatedNode, key, run_drill};
+use super::{Drill, SimulatedNode, add, key, run_drill};
 use crate::network::Direction;
 
 fn keys(bucket: &'static str) -> impl Iterator<Item = ObjectKey> {
@@ -150,4 +151,40 @@ fn busy_strong_key_serves_every_node_while_one_link_lags() {
             }
         });
     }
+}
+
+/// As long as a peer's silence lasts before the failure detector notices it.
+const SILENCE: Duration = Duration::from_secs(10);
+
+/// An HTTP request has no shared deadline, but its write would be late after a read that used the whole timeout.
+#[test]
+fn insertion_succeeds_while_all_primaries_are_silent() {
+    run_drill(5, 1, |drill| {
+        let cart = key("default", "cart");
+        let nodes = drill.nodes_for(&cart);
+        let expiry = Expiry::At(drill.in_seconds(3_600));
+        lag(drill, &nodes[..3], &nodes[3..], SILENCE);
+        let result = drill.call_node(nodes[3], async move |node| {
+            node.sleep(Duration::from_millis(1)).await;
+            let insertion = Update::Members([("apple".into(), true)].into());
+            node.for_request().db().update(&cart, &insertion, expiry).await.map(drop)
+        });
+        assert_eq!(result, Ok(()));
+    });
+}
+
+#[test]
+fn silent_primary_delays_only_the_first_update_of_an_expired_counter() {
+    run_drill(3, 1, |drill| {
+        let counters = ["first", "second"].map(|name| key("default", name));
+        for counter in &counters {
+            let soon = Expiry::At(drill.in_seconds(1));
+            drill.update(0, counter, add(1), soon);
+        }
+        drill.wait(5);
+        lag(drill, &[2], &[0, 1], SILENCE);
+        let increment = async |db: Db<'_>, key| assert_eq!(db.increment(&key, 1).await, Ok(1));
+        let times = counters.map(|counter| time(drill, 0, counter, increment));
+        assert!(times[1] < Duration::from_millis(250), "{times:?}");
+    });
 }
