@@ -8,8 +8,12 @@ use crate::harness::{
 
 /// Runs `stator bench --json` against a node and parses the report.
 fn run_bench(node: &Node, arguments: &[&str]) -> Value {
+    run_bench_for("400ms", node, arguments)
+}
+
+fn run_bench_for(duration: &str, node: &Node, arguments: &[&str]) -> Value {
     let mut command = node.cli_command(&["bench", "--json", "--conns", "4"]);
-    command.args(["--warm-up", "50ms", "--duration", "400ms"]).args(arguments);
+    command.args(["--warm-up", "50ms", "--duration", duration]).args(arguments);
     command.env("STATOR_CLIENT_KEY", crate::native::key().expose());
     let output = run(command);
     assert_success(&output);
@@ -100,15 +104,16 @@ fn open_loop_keeps_rate_and_reports_server_usage() {
     let (pid, plot) = (node.pid().to_string(), dir.path().join("plot.svg"));
     let mut arguments = vec!["--mix", "put", "--keys", "100", "--rate", "200", "--slot", "100ms"];
     arguments.extend(["--pid", &pid, "--plot", plot.to_str().expect("text"), "--histogram"]);
-    let document = run_bench(&node, &arguments);
-    // At 200 requests per second, 80 are due in 400 ms, whether or not this machine keeps up.
-    assert_eq!(count(&document, "put") + errors(&document), 80, "{document}");
+    // If the machine stalls throughout, nothing is sent and the command fails.
+    let document = run_bench_for("5s", &node, &arguments);
+    // At 200 requests per second, 1,000 are due in 5 s, whether or not this machine keeps up.
+    assert_eq!(count(&document, "put") + errors(&document), 1_000, "{document}");
     let counts: Vec<(u64, u64)> =
         serde_json::from_value(document["put"]["histogram"].clone()).expect("pairs");
     assert_eq!(counts.iter().map(|(_, count)| count).sum::<u64>(), count(&document, "put"));
     assert_eq!(counts.last().map(|(micros, _)| *micros), document["put"]["max_us"].as_u64());
     assert_eq!(document["load"]["loop"], "open");
-    assert_eq!(document["seconds"], 0.4);
+    assert_eq!(document["seconds"], 5.0);
     let servers = &document["servers"];
     for metric in ["context_switches_per_operation", "resident_bytes_after", "syncs_per_operation"]
     {
