@@ -73,6 +73,10 @@ fn may_be_bucket_limit(error: &ClientError) -> bool {
     matches!(problem.slug.as_str(), "too-many-buckets" | "no-right")
 }
 
+fn has_problem(result: &Result<(), ClientError>, slug: &str) -> bool {
+    matches!(result, Err(ClientError::Problem(problem)) if problem.slug == slug)
+}
+
 /// The destination and options of a restore.
 pub struct Restore {
     pub writer: Writer,
@@ -298,22 +302,30 @@ impl Restore {
         horizon: Horizon,
     ) -> Result<bool, ClientError> {
         let found = existing.iter().find_map(|old| Some((old.expiry, of_same_kind(old, saved)?)));
-        let Some((expiry, (container, old, new))) = found else { return Ok(false) };
+        let Some((mut expiry, (container, old, new))) = found else { return Ok(false) };
         let updates = additions(container, old, &into_members(new));
         if updates.is_empty() || self.report_if_dry_run(Action::Extend, name) {
             return Ok(!updates.is_empty());
         }
         let cluster = self.writer.cluster().yielding(horizon);
         for update in &updates {
-            match cluster.retry(|| cluster.update_or_create(name, update, expiry)).await {
-                // It has got another type, or has expired.
-                Err(ClientError::Problem(problem))
-                    if matches!(problem.slug.as_str(), "wrong-type" | "ttl-invalid") =>
-                {
-                    return Ok(false);
-                }
-                result => result?,
+            let send = |expiry| {
+                let cluster = &cluster;
+                cluster.retry(move || cluster.update_or_create(name, update, expiry))
+            };
+            let mut result = send(expiry).await;
+            if has_problem(&result, "ttl-invalid") {
+                // The expiry that was read has passed, but a client may have renewed it.
+                let current = self.writer.read(name, None).await?.values;
+                let renewed = current.iter().find(|old| of_same_kind(old, saved).is_some());
+                let Some(renewed) = renewed else { return Ok(false) };
+                expiry = renewed.expiry;
+                result = send(expiry).await;
             }
+            if has_problem(&result, "wrong-type") {
+                return Ok(false);
+            }
+            result?;
         }
         Ok(true)
     }

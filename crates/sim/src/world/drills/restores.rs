@@ -431,3 +431,65 @@ fn restore_adds_no_expired_member_to_a_new_collection() {
         assert_eq!(drill.get(1, &late).as_deref(), Ok(r#"["new"]"#));
     });
 }
+
+#[test]
+fn set_that_is_refilled_beside_added_members_expires_only_if_it_was_restored_whole() {
+    run_drill(3, 1, |drill| {
+        let original = key(SOURCE, "set");
+        for name in ["kept", "lost"] {
+            drill.update(0, &original, insertion(name), Expiry::Never);
+        }
+        let saved = back_up(drill);
+        for millis in 0.. {
+            let bucket = format!("restored-{millis}").leak();
+            let set = key(bucket, "set");
+            let expiry = Expiry::At(drill.in_seconds(3_600));
+            drill.update(0, &set, insertion("kept"), expiry);
+            let restore = Restore { adds_members: true, ..plain_restore(drill, bucket) };
+            let command = start(drill, &saved, restore);
+            drill.advance(Duration::from_millis(millis));
+            let has_ended = command.borrow().is_some();
+            drill.write(1, &set, Mutation::Delete).expect("the cluster is healthy");
+            drill.update(1, &set, insertion("new"), Expiry::Never);
+            assert_eq!(finish(drill, &command), 0);
+            // As if the restore had recreated it between the client's two commands.
+            if expiry_of(drill, &set).is_some() {
+                let members = drill.get(1, &set);
+                assert_eq!(members.as_deref(), Ok(r#"["kept","lost","new"]"#), "{millis} ms");
+            }
+            if has_ended {
+                break;
+            }
+        }
+    });
+}
+
+#[test]
+fn members_are_added_although_the_expiry_that_was_read_has_passed() {
+    run_drill(3, 1, |drill| {
+        let original = key(SOURCE, "set");
+        for number in 0..3_000 {
+            let name = format!("{number:0500}").leak();
+            drill.update(0, &original, insertion(name), Expiry::Never);
+        }
+        let saved = back_up(drill);
+        for millis in (20..400).step_by(20) {
+            let bucket = format!("restored-{millis}").leak();
+            let set = key(bucket, "set");
+            let lifetime = Duration::from_millis(millis);
+            let expires_at = drill.in_seconds(2);
+            drill.update(0, &set, insertion("new"), Expiry::At(expires_at));
+            let left = expires_at.as_millis() - drill.in_seconds(0).as_millis();
+            drill.advance(Duration::from_millis(left) - lifetime);
+            let restore = Restore { adds_members: true, ..plain_restore(drill, bucket) };
+            let command = start(drill, &saved, restore);
+            drill.advance(lifetime.saturating_sub(Duration::from_millis(19)));
+            let renewal = drill.write(1, &set, Mutation::Renew(Some(drill.in_seconds(3_600))));
+            assert_eq!(finish(drill, &command), 0);
+            if renewal.is_ok() {
+                let members = read(drill, &set, Kind::Set).map(|members| members.len());
+                assert_eq!(members, Some(3_001), "{millis} ms");
+            }
+        }
+    });
+}

@@ -34,9 +34,9 @@ use stator_db::{Error, KeyScan, Mutation, MutationOutcome, Node, Preconditions, 
 use stator_status::cluster::{self, LocalStatus};
 use stator_status::node::Machine;
 use stator_status::{regions, repairs, rescue};
-use stator_tool::cluster::{Attempts, Cluster, Horizon, Remote, Reply};
+use stator_tool::cluster::{Attempts, Cluster, Horizon, Host, Remote, Reply};
 
-use super::connection::{Connection, Server, busy, problem};
+use super::connection::{Connection, Server, busy, named_problem, problem};
 use super::values;
 use crate::world::tasks::{SimulatedNode, TIMEOUT};
 
@@ -500,6 +500,10 @@ impl Cluster for Connection {
         update: &Update,
         expiry: Expiry,
     ) -> Reply<()> {
+        if matches!(expiry, Expiry::At(at) if at <= self.now()) {
+            let detail = "the expiry has passed".to_owned();
+            return Err(named_problem(400, "ttl-invalid", detail, Outcome::Refused));
+        }
         self.send_update(
             name,
             Mutation::Update(update.clone(), values::expiry(expiry)),
