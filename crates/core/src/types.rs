@@ -46,7 +46,9 @@ pub use head_rank::{has_rival_heads, member_rank, rank_to_confirm, was_confirmed
 pub use removal::{Removal, RemovalPlan, last_exact_delete, member_fingerprints};
 pub use row::{Head, member_value};
 pub(crate) use runs::{created_at as counter_created_at, deleted as deleted_runs};
-pub use score::{Positions, Rank, Score, ScoreRange, parse_bound};
+pub use score::{
+    Aggregate, Positions, Rank, Rescoring, Score, ScoreRange, format_score, parse_bound,
+};
 pub use tallies::check_tallies;
 pub(crate) use tallies::{check_overwrite, continues_unseen_run};
 pub use yielding::UNFINISHED;

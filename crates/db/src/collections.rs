@@ -9,7 +9,7 @@ use stator_core::time::WallTime;
 use stator_core::types::{Document, Kind, TypeError, Update, parse_score};
 
 use crate::budget::NESTED_BYTES;
-use crate::typed::{self, MAX_DOCUMENT_BYTES, TypedObject};
+use crate::typed::{self, MAX_DOCUMENT_BYTES, Rescorings, TypedObject};
 use crate::{Db, Draft, Error, Expiry, MEMBER_BYTES, UpdateOutcome, json, outline};
 
 /// A cursor omits this many low bits of a member's token, so that it fits in a double.
@@ -21,30 +21,6 @@ pub struct MemberPage {
     pub members: Option<Document>,
     /// The cursor of the next page; 0 after the last one.
     pub next_cursor: u64,
-}
-
-/// How the scores in [`Db::rewrite`] came about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NewScores {
-    Computed,
-    /// They are sums, or multiples as in a decay. Each is written as an increment, so that concurrent ones count too.
-    Sums,
-}
-
-impl NewScores {
-    fn update(self, old: Option<&Bytes>, new: &Bytes) -> Update {
-        // An amount has fewer digits than a score such as 1e-20.
-        let exact = |score: &Bytes| {
-            let is_exact =
-                |amount: &Amount| parse_score(amount.to_string().as_bytes()) == parse_score(score);
-            Amount::parse(score).filter(is_exact)
-        };
-        let difference = || Some(exact(new)? - old.map_or(Some(Amount::default()), exact)?);
-        match difference().filter(|difference| self == Self::Sums && difference.is_in_range()) {
-            Some(difference) => Update::add(difference),
-            None => Update::Set(Document::Register(new.clone())),
-        }
-    }
 }
 
 /// Whether a value is a set or a map.
@@ -95,13 +71,13 @@ impl Db<'_> {
         key: &ObjectKey,
         read: &Document,
         result: Document,
-        scores: NewScores,
+        mut rescorings: Rescorings,
     ) -> Result<(), Error> {
         let current = self.find(key).await?;
         // The source of a sorted set may be a plain set.
         let has_kind =
             current.value.as_ref().is_none_or(|value| json::kind_of(value) == Some(result.kind()));
-        let mut update = differences(read, &result, scores).filter(|_| has_kind);
+        let mut update = differences(read, &result, &mut rescorings).filter(|_| has_kind);
         if current.value.is_none() && !read.is_empty() {
             update = None;
         }
@@ -115,8 +91,14 @@ impl Db<'_> {
         if update.is_some() && *read == result {
             return Ok(());
         }
-        let outcome =
-            self.update(key, &update.unwrap_or(Update::Set(result)), Expiry::Default).await;
+        let outcome = match update {
+            Some(update @ Update::Scores(_)) if self.has_commands() => {
+                typed::rescore(self, key, &update, &rescorings, expires_at).await
+            }
+            update => {
+                self.update(key, &update.unwrap_or(Update::Set(result)), Expiry::Default).await
+            }
+        };
         outcome.map(drop).map_err(|error| if is_renewed { error.after_write() } else { error })
     }
 
@@ -329,21 +311,42 @@ impl Db<'_> {
     }
 }
 
-/// The update that turns one set or sorted set into another.
-fn differences(old: &Document, new: &Document, scores: NewScores) -> Option<Update> {
+/// The update that turns one set or sorted set into another. It takes over the `rescorings` that are increments, since those
+/// also add up if two replicas mint them at once.
+fn differences(old: &Document, new: &Document, rescorings: &mut Rescorings) -> Option<Update> {
     match (old, new) {
         (Document::Set(old), Document::Set(new)) => {
             let changed = old.symmetric_difference(new);
             Some(Update::Members(changed.map(|name| (name.clone(), new.contains(name))).collect()))
         }
         (Document::Sorted(old), Document::Sorted(new)) => {
-            let names = old.keys().chain(new.keys());
+            let names = old.keys().chain(new.keys().filter(|name| !old.contains_key(*name)));
             let changed = names.filter(|name| old.get(*name) != new.get(*name));
-            let update = |name| Some(scores.update(old.get(name), new.get(name)?));
+            let mut update = |name| {
+                let score = new.get(name)?;
+                let is_increment = rescorings.get(name).is_some_and(|rule| rule.is_increment());
+                let Some(amount) = exact_difference(old.get(name), score).filter(|_| is_increment)
+                else {
+                    return Some(Update::Set(Document::Register(score.clone())));
+                };
+                rescorings.remove(name);
+                Some(Update::add(amount))
+            };
             Some(Update::Scores(changed.map(|name| (name.clone(), update(name))).collect()))
         }
         _ => None,
     }
+}
+
+/// An amount has fewer digits than a score such as 1e-20.
+fn exact_difference(old: Option<&Bytes>, new: &Bytes) -> Option<Amount> {
+    let exact = |score: &Bytes| {
+        let is_exact =
+            |amount: &Amount| parse_score(amount.to_string().as_bytes()) == parse_score(score);
+        Amount::parse(score).filter(is_exact)
+    };
+    let difference = exact(new)? - old.map_or(Some(Amount::default()), exact)?;
+    difference.is_in_range().then_some(difference)
 }
 
 fn cursor_at(position: &ListPosition) -> u64 {

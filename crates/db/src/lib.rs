@@ -53,7 +53,7 @@ pub use budget::{
     MEMBER_BYTES, Meter, RequestBudget, Resources, STEPS_PER_YIELD, UNRESERVED_BYTES,
 };
 pub use bulk_delete::BulkDelete;
-pub use collections::{MemberPage, NewScores, as_string, has_members};
+pub use collections::{MemberPage, as_string, has_members};
 pub use db::{Db, Expiry};
 pub use error::{Error, HAS_SIBLINGS, MAX_REQUEST_BYTES, SizeLimit};
 pub use keys::KeyScan;
@@ -63,5 +63,5 @@ pub use regions::ConfirmedReads;
 pub use rescue::{DoubtfulPolicy, RescueConflict, RescueOutcome, RescuedRow, RowSource, has_value};
 pub use scan::{Scan, Throttle, ThrottledScan};
 pub use strong::{Draft, Watch};
-pub use typed::{MAX_DOCUMENT_BYTES, UpdateOutcome, outline};
+pub use typed::{MAX_DOCUMENT_BYTES, Rescorings, UpdateOutcome, outline};
 pub use values::Lookup;

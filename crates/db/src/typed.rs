@@ -29,9 +29,9 @@ use stator_core::types::{
 };
 
 pub(crate) use self::replace::{finish_with_removal, replace_seen};
-pub use self::update::UpdateOutcome;
+pub use self::update::{Rescorings, UpdateOutcome};
 pub(crate) use self::update::{
-    check_insertion, check_put_kind, insert_as_sibling, put, retry, trim, update,
+    check_insertion, check_put_kind, insert_as_sibling, put, rescore, retry, trim, update,
 };
 use crate::budget::NESTED_BYTES;
 use crate::{Db, Error, MEMBER_BYTES, json};

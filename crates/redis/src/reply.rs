@@ -2,6 +2,7 @@
 //! client uses.
 
 use bytes::{Bytes, BytesMut};
+use stator_core::types::format_score;
 
 /// The version of the protocol that a client uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -75,15 +76,6 @@ impl Reply {
         Self::Bulk(Bytes::copy_from_slice(text.as_ref().as_bytes()))
     }
 
-    /// Formats a score as the shortest text that parses back to it.
-    pub fn format_score(score: f64) -> String {
-        match score.abs() {
-            0.0 | 1e-6..1e17 => score.to_string(),
-            ..1.0 => format!("{score:e}"),
-            _ => format!("{score:e}").replace('e', "e+"),
-        }
-    }
-
     /// A count as an integer reply.
     pub fn count(count: usize) -> Self {
         Self::Integer(i64::try_from(count).unwrap_or(i64::MAX))
@@ -136,8 +128,8 @@ impl Reply {
                 out.extend_from_slice(&bytes);
                 Self::write_bulk_end(out);
             }
-            Self::Score(score) if is_resp3 => write_line(out, ',', &Self::format_score(score)),
-            Self::Score(score) => Self::text(Self::format_score(score)).write(protocol, out),
+            Self::Score(score) if is_resp3 => write_line(out, ',', &format_score(score)),
+            Self::Score(score) => Self::text(format_score(score)).write(protocol, out),
             Self::Null => out.extend_from_slice(match protocol {
                 Protocol::Resp2 => b"$-1\r\n",
                 Protocol::Resp3 => b"_\r\n",

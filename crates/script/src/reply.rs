@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use mlua::{Error, IntoLua, Lua, LuaString, MultiValue, Table, Value};
+use stator_core::types::format_score;
 use stator_redis::{Protocol, Reply};
 
 use crate::budget::{Reservation, ScriptBudget};
@@ -28,7 +29,7 @@ pub(crate) fn to_lua(
         // All numbers in Lua 5.1 are doubles.
         (Reply::Integer(number), _) => Ok(Value::Number(number as f64)),
         (Reply::Bulk(bytes), _) => lua.create_string(&bytes).map(Value::String),
-        (Reply::Score(score), Protocol::Resp2) => Reply::format_score(score).into_lua(lua),
+        (Reply::Score(score), Protocol::Resp2) => format_score(score).into_lua(lua),
         (Reply::Score(score), Protocol::Resp3) => tagged(lua, "double", score),
         (Reply::Array(replies), _) | (Reply::Set(replies), Protocol::Resp2) => {
             sequence(lua, replies.into_iter().map(convert))

@@ -277,7 +277,7 @@ fn random_command(rng: &mut Rng, families: &[usize], database: u8, keys: &[&str]
 fn to_resp2(reply: Reply) -> Reply {
     match reply {
         Reply::Simple(status) => Reply::Status(status.to_owned()),
-        Reply::Score(score) => Reply::text(Reply::format_score(score)),
+        Reply::Score(score) => Reply::text(stator_core::types::format_score(score)),
         Reply::Array(replies) | Reply::Set(replies) => {
             Reply::Array(replies.into_iter().map(to_resp2).collect())
         }
@@ -521,7 +521,8 @@ fn strong_hash_respects_size_limit() {
 
 #[test]
 fn scores_keep_full_precision() {
-    let texts = [0.0, 1e-6, -1e-300, 1e16, 1.5e17, f64::INFINITY].map(Reply::format_score);
+    let texts =
+        [0.0, 1e-6, -1e-300, 1e16, 1.5e17, f64::INFINITY].map(stator_core::types::format_score);
     assert_eq!(texts, ["0", "0.000001", "-1e-300", "10000000000000000", "1.5e+17", "inf"]);
     let node = SingleNode::new();
     assert_eq!(node.command(STRONG, "ZINCRBY k 1e-20 a"), Reply::Score(1e-20));

@@ -13,7 +13,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use self::editor::Editor;
 use super::expiry::is_permanent;
 use super::{
-    CounterExpiry, DEDUP_RETENTION, Document, Head, MAX_ENTRIES, Score, TypeError, Update, runs,
+    CounterExpiry, DEDUP_RETENTION, Document, Head, MAX_ENTRIES, Rescoring, Score, TypeError,
+    Update, runs,
 };
 use crate::object::context::Context;
 use crate::object::{
@@ -30,6 +31,8 @@ const MAX_ROW_BYTES: usize = 32 << 20;
 const MAX_EDITS: usize = 8 * MAX_ENTRIES;
 /// An upper bound on the encoded size of a client's counter entry.
 const CLIENT_ENTRY_BYTES: usize = 128;
+/// An upper bound on the length of a formatted score.
+const SCORE_BYTES: usize = 32;
 
 /// A write to one row of a typed object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -73,7 +76,7 @@ pub enum Edit {
     ClearSeen,
     /// Sets the expiry of the plain values in [`Change::seen`]. Needs the third data format.
     Renew(Option<WallTime>),
-    /// The head's part of an exact delete or replacement. It sets no floor. Only commands have this edit, and the next two.
+    /// The head's part of an exact delete or replacement. It sets no floor. Only commands have this edit, and the next three.
     Delete(Box<Deletion>),
     /// Removes the entries of a member's row as it was read. Later updates survive.
     ///
@@ -81,6 +84,8 @@ pub enum Edit {
     Remove(Box<ObjectState>),
     /// Deletes the members up to this stamp, and keeps the head. It ends the replacement of a large collection.
     RaiseFloor(Stamp),
+    /// Replaces the score of a sorted set's member, based on the one at the minting replica.
+    Rescore(Rescoring),
 }
 
 /// The versions that an exact delete removes from a head.
@@ -349,7 +354,11 @@ impl Change {
 
     /// The size of the values that the change writes; 0 if it only removes.
     pub fn bytes(&self) -> usize {
-        let bytes = |edit: &Edit| if let Edit::Write(_, cell) = edit { cell.bytes() } else { 0 };
+        let bytes = |edit: &Edit| match edit {
+            Edit::Write(_, cell) => cell.bytes(),
+            Edit::Rescore(_) => SCORE_BYTES,
+            _ => 0,
+        };
         self.edits.iter().map(bytes).sum()
     }
 
@@ -412,6 +421,7 @@ impl Change {
                     editor.clear_seen();
                     Ok(())
                 }
+                Edit::Rescore(rescoring) => editor.rescore(*rescoring),
                 Edit::Renew(expires_at) => editor.renew(*expires_at),
                 Edit::Delete(deletion) => {
                     editor.delete(deletion);

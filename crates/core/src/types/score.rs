@@ -29,6 +29,72 @@ impl Score {
     }
 }
 
+/// Formats a score as the shortest text that parses back to it.
+pub fn format_score(score: f64) -> String {
+    match score.abs() {
+        0.0 | 1e-6..1e17 => score.to_string(),
+        ..1.0 => format!("{score:e}"),
+        _ => format!("{score:e}").replace('e', "e+"),
+    }
+}
+
+/// How the scores of one member in several sorted sets are combined.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Aggregate {
+    Sum,
+    Min,
+    Max,
+}
+
+impl Aggregate {
+    pub const ALL: [Self; 3] = [Self::Sum, Self::Min, Self::Max];
+
+    /// The total of no scores.
+    pub const fn start(self) -> f64 {
+        match self {
+            Self::Sum => 0.0,
+            Self::Min => f64::INFINITY,
+            Self::Max => f64::NEG_INFINITY,
+        }
+    }
+
+    /// Adds a weighted score to a total. As in Redis, infinities that cancel each other give 0.
+    pub fn apply(self, total: f64, score: f64, weight: f64) -> f64 {
+        let nan_to_zero = |score: f64| if score.is_nan() { 0.0 } else { score };
+        let score = nan_to_zero(score * weight);
+        match self {
+            Self::Sum => nan_to_zero(total + score),
+            Self::Min => total.min(score),
+            Self::Max => total.max(score),
+        }
+    }
+}
+
+/// Computes a member's new score from its current one, as a decay does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rescoring {
+    pub aggregate: Aggregate,
+    /// The weight of the current score.
+    pub weight: Score,
+    /// The total of the member's scores in the other sets.
+    pub others: Score,
+    /// Whether the member was missing when it was read. Otherwise, a missing one was removed since, and stays so.
+    pub is_new: bool,
+}
+
+impl Rescoring {
+    pub fn apply(self, current: Option<f64>) -> Option<f64> {
+        let others = self.others.get();
+        let combine = |score| self.aggregate.apply(others, score, self.weight.get());
+        current.map(combine).or(self.is_new.then_some(others))
+    }
+
+    /// Whether it adds a fixed amount, whatever the current score is.
+    pub fn is_increment(self) -> bool {
+        self.aggregate == Aggregate::Sum && self.weight == Score::new(1.0)
+    }
+}
+
 /// Parses a bound in Redis syntax: `5` (inclusive), `(5` (exclusive) or `-inf`.
 pub fn parse_bound(text: &[u8]) -> Option<Bound<f64>> {
     match text.strip_prefix(b"(") {

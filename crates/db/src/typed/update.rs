@@ -27,7 +27,7 @@ use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
 use stator_core::ring::view::Suspicion;
 use stator_core::time::{Stamp, WallTime};
 use stator_core::types::{
-    Basis, Change, Command, Document, Edit, Head, Kind, Removal, Score, Seen, TypeError,
+    Basis, Change, Command, Document, Edit, Head, Kind, Removal, Rescoring, Score, Seen, TypeError,
     UNFINISHED, Update, check_tallies, member_value, was_confirmed, was_emptied,
 };
 
@@ -64,7 +64,14 @@ pub(crate) async fn update(
     update: &Update,
     expires_at: Option<WallTime>,
 ) -> Result<UpdateOutcome, Error> {
-    let updater = Updater { db, key, update, expires_at, allows_plain: false, trimmed: None };
+    let updater = Updater {
+        db,
+        key,
+        update,
+        expires_at,
+        allows_plain: false,
+        score_edits: ScoreEdits::Plain,
+    };
     let is_clear = match update {
         // A field that is an empty collection doesn't exist either.
         Update::Set(Document::Map(fields)) => fields.values().all(Document::is_empty),
@@ -96,7 +103,8 @@ pub(crate) async fn insert_as_sibling(
     update: &Update,
     expires_at: Option<WallTime>,
 ) -> Result<UpdateOutcome, Error> {
-    let updater = Updater { db, key, update, expires_at, allows_plain: true, trimmed: None };
+    let updater =
+        Updater { db, key, update, expires_at, allows_plain: true, score_edits: ScoreEdits::Plain };
     retry(|| updater.update_members(container)).await
 }
 
@@ -111,8 +119,31 @@ pub(crate) async fn trim(
 ) -> Result<UpdateOutcome, Error> {
     let update = &Update::Scores(bounds.keys().map(|name| (name.clone(), None)).collect());
     db.prepare_update(update).await?;
-    let updater =
-        Updater { db, key, update, expires_at: None, allows_plain: false, trimmed: Some(bounds) };
+    let updater = Updater {
+        db,
+        key,
+        update,
+        expires_at: None,
+        allows_plain: false,
+        score_edits: ScoreEdits::Trim(bounds),
+    };
+    retry(|| updater.update_members(Container::Sorted)).await
+}
+
+/// How each member's new score depends on its current one.
+pub type Rescorings = BTreeMap<Bytes, Rescoring>;
+
+/// Updates a sorted set. The members in `rescorings` get their scores from those instead.
+pub(crate) async fn rescore(
+    db: &Db<'_>,
+    key: &ObjectKey,
+    update: &Update,
+    rescorings: &Rescorings,
+    expires_at: Option<WallTime>,
+) -> Result<UpdateOutcome, Error> {
+    db.prepare_update(update).await?;
+    let score_edits = ScoreEdits::Rescore(rescorings);
+    let updater = Updater { db, key, update, expires_at, allows_plain: false, score_edits };
     retry(|| updater.update_members(Container::Sorted)).await
 }
 
@@ -193,7 +224,15 @@ struct Updater<'a> {
     update: &'a Update,
     expires_at: Option<WallTime>,
     allows_plain: bool,
-    trimmed: Option<&'a ScoreBounds>,
+    score_edits: ScoreEdits<'a>,
+}
+
+/// The edits of a sorted set that depend on the scores at the minting replica.
+#[derive(Clone, Copy)]
+enum ScoreEdits<'a> {
+    Plain,
+    Trim(&'a ScoreBounds),
+    Rescore(&'a Rescorings),
 }
 
 /// An update of members whose rows were read and checked.
@@ -363,9 +402,12 @@ impl<'a> Updater<'a> {
         let name = &checked.names[index];
         let unread = || Seen { generation: checked.object.reply.generation, ..Seen::default() };
         let seen = checked.rows.get(index).cloned().unwrap_or_else(unread);
-        let change = match self.trimmed {
-            Some(bounds) => self.trim_change(&bounds[name], &seen.state, floor),
-            None => row_change(checked.update, name),
+        let change = match self.score_edits {
+            ScoreEdits::Trim(bounds) => self.trim_change(&bounds[name], &seen.state, floor),
+            ScoreEdits::Rescore(rescorings) if let Some(rescoring) = rescorings.get(name) => {
+                Change { edits: vec![Edit::Rescore(*rescoring)], ..Change::default() }
+            }
+            _ => row_change(checked.update, name),
         };
         Change { seen: Some(seen), ..change }
     }
@@ -375,8 +417,9 @@ impl<'a> Updater<'a> {
         container: Container,
         names: &[Bytes],
     ) -> Result<(TypedObject<'a>, Vec<Seen>), Error> {
-        read_or_assume_unwritten(self.db, self.key, container, names, is_add_only(self.update))
-            .await
+        let allows_blind =
+            is_add_only(self.update) && matches!(self.score_edits, ScoreEdits::Plain);
+        read_or_assume_unwritten(self.db, self.key, container, names, allows_blind).await
     }
 
     /// Older replicas can't check a score, so in a mixed cluster the row that was read decides.

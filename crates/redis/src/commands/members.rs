@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use stator_core::types::{Document, Kind, Update};
-use stator_db::{Draft, Expiry, NewScores, UpdateOutcome, as_string};
+use stator_db::{Draft, Expiry, Rescorings, UpdateOutcome, as_string};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::call::Call;
@@ -76,7 +76,7 @@ pub(super) struct Combined {
     pub(super) result: Document,
     /// The destination's value, if it was one of them.
     pub(super) read: Option<Document>,
-    pub(super) scores: NewScores,
+    pub(super) rescorings: Rescorings,
 }
 
 /// Stores a result in the first argument's key. If that is among the `sources`, others' writes to it must not be lost.
@@ -91,10 +91,10 @@ pub(super) async fn store(
         let scope = call.db.budget().scope();
         let db = call.db.with_budget(&scope);
         let watch = if needs_watch { Some(db.watch(&key).await?) } else { None };
-        let Combined { result, read, scores } = combine(call.with_db(&db)).await?;
+        let Combined { result, read, rescorings } = combine(call.with_db(&db)).await?;
         let count = Reply::count(result.len());
         if let Some(read) = read.filter(|_| watch.is_none()) {
-            return Ok(db.rewrite(&key, &read, result, scores).await.map(|()| count)?);
+            return Ok(db.rewrite(&key, &read, result, rescorings).await.map(|()| count)?);
         }
         let update = Update::Set(result);
         if watch.is_none() {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use stator_core::types::{Document, Kind, Update};
-use stator_db::{MAX_DOCUMENT_BYTES, MEMBER_BYTES, NewScores, UpdateOutcome};
+use stator_db::{MAX_DOCUMENT_BYTES, MEMBER_BYTES, Rescorings, UpdateOutcome};
 
 use super::members::{self, Combined};
 use super::scan;
@@ -251,5 +251,5 @@ async fn store(call: Call<'_>, combine: Combine) -> CommandResult {
 async fn combine_to_store(call: Call<'_>, combine: Combine) -> Result<Combined, Failure> {
     let (result, read) = combine_for(call, call.args_from(2), combine, Some(call.arg(1))).await?;
     let read = read.map(Document::Set);
-    Ok(Combined { result: Document::Set(result), read, scores: NewScores::Computed })
+    Ok(Combined { result: Document::Set(result), read, rescorings: Rescorings::new() })
 }

@@ -7,8 +7,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use stator_core::object::Amount;
-use stator_core::types::{Document, Kind, Positions, Update, parse_score};
-use stator_db::{MAX_DOCUMENT_BYTES, MEMBER_BYTES, NewScores, UpdateOutcome};
+use stator_core::types::{
+    self, Aggregate, Document, Kind, Positions, Rescoring, Score, Update, parse_score,
+};
+use stator_db::{MAX_DOCUMENT_BYTES, MEMBER_BYTES, Rescorings, UpdateOutcome};
 
 use self::range::Order::{Ascending, Descending};
 use self::range::{Order, Range, RangeBy};
@@ -119,7 +121,7 @@ fn score_reply(text: Option<Bytes>) -> Reply {
 }
 
 fn format_score(score: f64) -> Bytes {
-    Reply::format_score(score).into()
+    types::format_score(score).into()
 }
 
 fn pairs(members: Vec<ScoredMember>) -> Vec<(Reply, Reply)> {
@@ -359,23 +361,6 @@ enum SetOp {
     Union,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Aggregate {
-    Sum,
-    Min,
-    Max,
-}
-
-impl Aggregate {
-    fn apply(self, total: f64, score: f64) -> f64 {
-        match self {
-            Self::Sum => total + score,
-            Self::Min => total.min(score),
-            Self::Max => total.max(score),
-        }
-    }
-}
-
 /// Parses `[WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX]` for `key_count` keys.
 fn parse_weights_and_aggregate(
     mut args: &[Bytes],
@@ -420,36 +405,43 @@ fn split_sources(call: Call<'_>) -> Result<(&[Bytes], &[Bytes]), Failure> {
     count.and_then(|count| call.args_from(3).split_at_checked(count)).ok_or(Failure::Syntax)
 }
 
+/// A member's scores in the sources so far.
+struct Totals {
+    all: f64,
+    /// Without the destination's own score.
+    others: f64,
+    set_count: usize,
+}
+
 async fn combine(call: Call<'_>, op: SetOp) -> Result<Combined, Failure> {
     let (names, options) = split_sources(call)?;
     let (weights, aggregate) = parse_weights_and_aggregate(options, names.len())?;
-    let scores = if aggregate == Aggregate::Sum { NewScores::Sums } else { NewScores::Computed };
-    // As in Redis, infinities that cancel each other give 0.
-    let nan_to_zero = |score: f64| if score.is_nan() { 0.0 } else { score };
-    let mut totals: BTreeMap<Bytes, (f64, usize)> = BTreeMap::new();
+    let own_index = names.iter().position(|name| name == call.arg(1));
+    let start = aggregate.start();
+    let mut totals: BTreeMap<Bytes, Totals> = BTreeMap::new();
     let mut bytes = 0;
     let mut read = None;
-    for (name, weight) in names.iter().zip(weights) {
+    for (index, (name, weight)) in names.iter().zip(&weights).enumerate() {
         let scope = call.db.budget().scope();
         let db = call.db.with_budget(&scope);
         let source = read_with_scores(call.with_db(&db), name).await?;
-        if name == call.arg(1) && read.is_none() {
+        let is_own = own_index == Some(index);
+        if is_own {
             call.reserve(source.iter().map(|(name, _)| MEMBER_BYTES + name.len()).sum()).await?;
-            read = Some(to_document(source.iter().cloned()));
+            read = Some(to_scores(source.iter().cloned()));
         }
         for (member, score) in source {
             if !totals.contains_key(&member) {
                 bytes += member.len();
                 call.reserve(MEMBER_BYTES + member.len()).await?;
             }
-            let score = nan_to_zero(score * weight);
-            totals
-                .entry(member)
-                .and_modify(|(total, set_count)| {
-                    (*total, *set_count) =
-                        (nan_to_zero(aggregate.apply(*total, score)), *set_count + 1);
-                })
-                .or_insert((score, 1));
+            let total =
+                totals.entry(member).or_insert(Totals { all: start, others: start, set_count: 0 });
+            total.all = aggregate.apply(total.all, score, *weight);
+            if !is_own {
+                total.others = aggregate.apply(total.others, score, *weight);
+            }
+            total.set_count += 1;
         }
         if bytes > MAX_DOCUMENT_BYTES {
             return Err(Failure::err(format!(
@@ -457,11 +449,20 @@ async fn combine(call: Call<'_>, op: SetOp) -> Result<Combined, Failure> {
             )));
         }
     }
-    totals.retain(|_, (_, set_count)| op == SetOp::Union || *set_count == names.len());
-    let result = to_document(totals.into_iter().map(|(name, (score, _))| (name, score)));
-    Ok(Combined { result, read, scores })
+    totals.retain(|_, total| op == SetOp::Union || total.set_count == names.len());
+    let mut rescorings = Rescorings::new();
+    if let Some((index, read)) = own_index.zip(read.as_ref()) {
+        let weight = Score::new(weights[index]);
+        for (name, total) in &totals {
+            let others = Score::new(total.others);
+            let is_new = !read.contains_key(name);
+            rescorings.insert(name.clone(), Rescoring { aggregate, weight, others, is_new });
+        }
+    }
+    let result = to_scores(totals.into_iter().map(|(name, total)| (name, total.all)));
+    Ok(Combined { result: Document::Sorted(result), read: read.map(Document::Sorted), rescorings })
 }
 
-fn to_document(members: impl Iterator<Item = ScoredMember>) -> Document {
-    Document::Sorted(members.map(|(name, score)| (name, format_score(score))).collect())
+fn to_scores(members: impl Iterator<Item = ScoredMember>) -> BTreeMap<Bytes, Bytes> {
+    members.map(|(name, score)| (name, format_score(score))).collect()
 }

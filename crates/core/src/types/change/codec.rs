@@ -7,7 +7,7 @@ use crate::object::entry::{put_slot, read_slot};
 use crate::object::fields::{Reader, put_bytes, put_expiry, put_number, put_vector};
 use crate::object::{Cell, DecodeError, ObjectState};
 use crate::time::Stamp;
-use crate::types::Score;
+use crate::types::{Aggregate, Rescoring, Score};
 
 const CLEAR_TAG: u8 = 0;
 const WRITE_TAG: u8 = 1;
@@ -18,6 +18,7 @@ const RENEW_TAG: u8 = 5;
 const DELETE_TAG: u8 = 6;
 const REMOVE_TAG: u8 = 7;
 const RAISE_FLOOR_TAG: u8 = 8;
+const RESCORE_TAG: u8 = 9;
 
 impl Change {
     pub fn encode(&self) -> Bytes {
@@ -68,6 +69,13 @@ impl Change {
                     out.put_u8(RAISE_FLOOR_TAG);
                     out.put_u64(floor.to_bits());
                 }
+                Edit::Rescore(rescoring) => {
+                    out.put_u8(RESCORE_TAG);
+                    out.put_u8(rescoring.aggregate as u8);
+                    out.put_u64(rescoring.weight.0);
+                    out.put_u64(rescoring.others.0);
+                    out.put_u8(rescoring.is_new.into());
+                }
                 Edit::Trim(bounds) => {
                     out.put_u8(TRIM_TAG);
                     out.put_u64(bounds.start().0);
@@ -114,6 +122,16 @@ impl Change {
                 }
                 REMOVE_TAG => Edit::Remove(Box::new(ObjectState::decode(&reader.bytes()?)?)),
                 RAISE_FLOOR_TAG => Edit::RaiseFloor(Stamp::from_bits(reader.fixed_u64()?)),
+                RESCORE_TAG
+                    if let Some(&aggregate) = Aggregate::ALL.get(usize::from(reader.byte()?)) =>
+                {
+                    Edit::Rescore(Rescoring {
+                        aggregate,
+                        weight: Score(reader.fixed_u64()?),
+                        others: Score(reader.fixed_u64()?),
+                        is_new: reader.flag()?,
+                    })
+                }
                 TRIM_TAG => Edit::Trim(Score(reader.fixed_u64()?)..=Score(reader.fixed_u64()?)),
                 _ => return Err(DecodeError::NotCanonical("an edit is of an unknown kind")),
             });

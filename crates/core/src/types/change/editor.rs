@@ -15,7 +15,8 @@ use crate::types::counter_base::{counter_base, origin};
 use crate::types::expiry::{Predecessor, has_expiring_base, is_overruled};
 use crate::types::row::Row;
 use crate::types::{
-    DEDUP_RETENTION, Document, Head, Kind, Score, TypeError, Update, head_rank, runs,
+    DEDUP_RETENTION, Document, Head, Kind, Rescoring, Score, TypeError, Update, format_score,
+    head_rank, runs,
 };
 use crate::version::Dot;
 
@@ -263,6 +264,17 @@ impl<'a, 'm> Editor<'a, 'm> {
     pub(super) fn trim(&mut self, bounds: &RangeInclusive<Score>) {
         if self.row().value(None).is_some_and(|value| bounds.contains(&Score::from_value(&value))) {
             self.clear(None);
+        }
+    }
+
+    pub(super) fn rescore(&mut self, rescoring: Rescoring) -> Result<(), TypeError> {
+        let current = self.row().value(None).map(|value| Score::from_value(&value).get());
+        match rescoring.apply(current).filter(|score| Some(*score) != current) {
+            Some(score) => {
+                self.clear(None);
+                self.write(&None, Cell::Register(format_score(score).into()))
+            }
+            None => Ok(()),
         }
     }
 

@@ -439,7 +439,7 @@ fn increments_in_one_batch_get_their_own_totals() {
 }
 
 #[test]
-fn store_onto_its_own_source_keeps_a_concurrent_addition() {
+fn store_onto_its_own_source_keeps_a_concurrent_write() {
     let cases = [
         ["SADD # a", "SUNIONSTORE # # other", "SADD # new", "SISMEMBER # new"],
         ["ZADD # 8 a", "ZUNIONSTORE # 1 # WEIGHTS 0.5", "ZADD # 1 new", "ZREM # new"],
@@ -450,6 +450,14 @@ fn store_onto_its_own_source_keeps_a_concurrent_addition() {
             "ZINCRBY # 100 a",
             "ZCOUNT # 54.25 104.25",
         ],
+        [
+            "ZADD # 8 a",
+            "ZUNIONSTORE # 1 # WEIGHTS 0.25",
+            "ZUNIONSTORE # 1 # WEIGHTS 0.25",
+            "ZCOUNT # 0.5 2",
+        ],
+        ["ZADD # 8 b", "ZUNIONSTORE # 2 # other", "ZUNIONSTORE # 2 other #", "ZCOUNT # 10 10"],
+        ["ZADD # 8 a 8 b", "ZUNIONSTORE # 1 # WEIGHTS 0.5", "ZREM # a", "ZCARD #"],
     ];
     run_drill(3, 1, |drill| {
         let databases = [0, database::FIRST_STRONG];
