@@ -7,6 +7,7 @@
 //! DATA/identity/votes     the node's votes on rings
 //! DATA/identity/join      the seed addresses of a requested, possibly unfinished join
 //! DATA/identity/backup    when the last complete backup ended
+//! DATA/identity/round     the highest collection round at any start or restore
 //! DATA/identity/removed   present once a member has refused the node as removed
 //! DATA/identity/*.spare   space reserved for the next version of a file, in case the disk is full
 //! DATA/store/             the engine's files; beside it, a store that is quarantined or being salvaged
@@ -18,7 +19,7 @@
 //! chosen.
 
 mod file;
-mod last_backup;
+mod number;
 mod saver;
 
 use std::fs::{File, TryLockError};
@@ -34,7 +35,7 @@ use stator_core::ring::{Member, Ring, RingVersion};
 use stator_store::{file_system, retry_while_busy};
 use stator_wire::proto;
 
-pub(crate) use last_backup::LastBackup;
+pub(crate) use number::{HighestRound, LastBackup};
 pub(crate) use saver::{Saver, spawn as spawn_saver};
 
 use self::file::{FileKind, ReadError};
@@ -261,6 +262,10 @@ impl Identity {
     pub(crate) fn save_join_seeds(&self, seeds: &[String]) -> Result<(), StartError> {
         file::write(&self.directory, FileKind::Join, seeds.join(",").as_bytes())
             .map_err(|error| StartError::unwritable(&self.directory, error))
+    }
+
+    pub(crate) fn highest_round(&self) -> HighestRound {
+        HighestRound::load(self.directory.clone())
     }
 
     /// The seeds with which an earlier boot tried to join a cluster.

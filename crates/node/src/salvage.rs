@@ -526,10 +526,11 @@ fn loss_record(
 ) -> Result<Batch, StoreError> {
     let mut rounds = Rounds::default();
     rounds.load(|_| true, store)?;
+    let recorded = identity.highest_round().get();
     let now = system_time();
     let mut batch = Batch::new();
     for (partition, treatment) in &report.damaged {
-        treatment.record(*partition, &rounds, identity.store_boot, now, &mut batch);
+        treatment.record(*partition, &rounds, recorded, now, &mut batch);
     }
     if report.count(SalvageAction::AcceptLoss) > 0 {
         batch.append(owner::renew(store, identity)?);

@@ -20,7 +20,9 @@ use crate::object::fields::{Reader, put_bytes, put_name};
 use crate::object::{ObjectKey, ObjectState};
 use crate::protocol::effect::{Effect, Effects, Ticket};
 use crate::protocol::observe::Observation;
-use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore, ScanItem, StoreError};
+use crate::protocol::store::{
+    Batch, KeyRange, Keyspace, ReadStore, ScanItem, StoreError, scan_page,
+};
 use crate::time::{Deadline, Instant};
 use crate::token::{Partition, PartitionCount, Token};
 
@@ -412,8 +414,7 @@ fn recorded_object(row: &ScanItem, store: &dyn ReadStore) -> Option<(StoreKey, O
         let Some((store_key, record)) = object else {
             return Some((StoreKey::placeholder(fingerprint), None));
         };
-        let decoded = record.ok().and_then(|record| decode_record(&store_key, &record).ok());
-        let name = decoded.map(|(name, _)| name).or_else(|| store_key.object_key().ok()?);
+        let name = store_key.name_in(record.as_ref().ok());
         Some((store_key, name))
     })
 }
@@ -449,6 +450,9 @@ pub fn drop_lost_objects(
         let mut description = describe(&store_key, name.as_ref());
         if readable_state(&store_key, store).is_none() {
             batch.delete(Keyspace::Objects, store_key.as_bytes().clone());
+            if !name.is_some_and(|name| name.is_member()) {
+                drop_members(store, &store_key, batch)?;
+            }
         } else {
             description.push_str(", except for its readable state");
         }
@@ -457,6 +461,30 @@ pub fn drop_lost_objects(
         dropped.push(description);
     }
     Ok(dropped)
+}
+
+/// Only a head tells which members were deleted. Without it, the next insertion would bring them all back.
+fn drop_members(
+    store: &dyn ReadStore,
+    head: &StoreKey,
+    batch: &mut Batch,
+) -> Result<(), StoreError> {
+    let Some((first, last)) = head.token().map(Token::member_range) else { return Ok(()) };
+    let mut range = StoreKey::range(first, last);
+    loop {
+        let (rows, has_more) = scan_page(store, Keyspace::Objects, &range, usize::MAX)?;
+        for row in rows {
+            range = range.after(&row.key);
+            let key = StoreKey::from_bytes(row.key).detached();
+            let name = key.name_in(row.value.as_ref().ok());
+            if name.is_some_and(|name| name.is_member() && name.head().store_key() == head) {
+                batch.delete(Keyspace::Objects, key.as_bytes().clone());
+            }
+        }
+        if !has_more {
+            return Ok(());
+        }
+    }
 }
 
 /// Whether a written state is complete without the damaged one.

@@ -43,6 +43,12 @@ impl StoreKey {
         let Some((first, second)) = self.encoded_parts()? else { return Ok(None) };
         Ok(Some(ObjectKey::from_encoded_parts(first, second)?))
     }
+
+    /// The name of a row whose record may be lost. A long name is only in the record.
+    pub(super) fn name_in(&self, record: Option<&Bytes>) -> Option<ObjectKey> {
+        let decoded = record.and_then(|record| decode_record(self, record).ok());
+        decoded.map(|(name, _)| name).or_else(|| self.object_key().ok()?)
+    }
 }
 
 /// Encodes an object's on-disk record.

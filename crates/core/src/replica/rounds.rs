@@ -11,7 +11,6 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::commits::CommitQueue;
 use crate::collections::Table;
-use crate::identity::BootNumber;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{Effects, Ticket};
 use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore, StoreError};
@@ -80,21 +79,25 @@ impl Rounds {
         }
     }
 
+    /// The highest round of any partition.
+    pub fn highest(&self) -> CollectRound {
+        let partitions = self.partitions.keys(|_| true).into_iter();
+        partitions.map(|partition| self.get(partition)).max().unwrap_or_default()
+    }
+
     /// Raises a partition's round above every ballot that its sole owner may have lost, so that no strong key
-    /// version is issued twice. A previous increase may itself have been lost, so the round also scales with
-    /// the store's last boot number, which is recorded elsewhere. A restore's increase may have been lost too, so
-    /// it is at least the current time.
+    /// version is issued twice. The round's own record may be lost too. So it also passes the current time, and the
+    /// round that was `recorded` outside the store, which [`Self::raise`] may have exceeded by up to one lead.
     pub(super) fn skip_lost(
         &self,
         batch: &mut Batch,
         partition: Partition,
-        boot: BootNumber,
+        recorded: CollectRound,
         now: WallTime,
     ) {
         let entry = self.entry(partition);
-        let above_known = entry.round.0.saturating_add(MAX_BALLOT_LEAD);
-        let above_earlier_boots = boot.0.saturating_mul(MAX_BALLOT_LEAD);
-        let round = CollectRound(above_known.max(above_earlier_boots)).max(round_at(now));
+        let highest = entry.round.0.max(recorded.0.saturating_add(MAX_BALLOT_LEAD));
+        let round = CollectRound(highest.saturating_add(MAX_BALLOT_LEAD)).max(round_at(now));
         batch.put(
             Keyspace::Meta,
             entry_key(partition),

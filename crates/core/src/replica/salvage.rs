@@ -9,9 +9,10 @@
 use bytes::Bytes;
 
 use super::readable::mark_partitions_lost;
-use super::{Rounds, StoreKey, decode_record, delete_snapshot};
-use crate::identity::{BootNumber, NodeId};
+use super::{Rounds, StoreKey, delete_snapshot};
+use crate::identity::NodeId;
 use crate::object::ObjectKey;
+use crate::protocol::collect::CollectRound;
 use crate::protocol::store::{Batch, StoreError};
 use crate::ring::Ring;
 use crate::time::WallTime;
@@ -89,7 +90,7 @@ impl SalvageAction {
         self,
         partition: Partition,
         rounds: &Rounds,
-        boot: BootNumber,
+        recorded: CollectRound,
         now: WallTime,
         batch: &mut Batch,
     ) {
@@ -100,7 +101,7 @@ impl SalvageAction {
             Self::Quarantine => delete_snapshot(batch, partition),
             Self::AcceptLoss => {
                 delete_snapshot(batch, partition);
-                rounds.skip_lost(batch, partition, boot, now);
+                rounds.skip_lost(batch, partition, recorded, now);
             }
         }
     }
@@ -135,9 +136,7 @@ impl<Read: FnMut(&StoreKey) -> Result<Option<Bytes>, StoreError>> Sieve<Read> {
             Err(StoreError::Corrupt { .. }) => None,
             result => result?,
         };
-        let decoded = record.as_ref().and_then(|record| decode_record(key, record).ok());
-        let name = decoded.map(|(name, _)| name).or_else(|| key.object_key().ok()?);
-        if let Some(member) = name.filter(ObjectKey::is_member) {
+        if let Some(member) = key.name_in(record.as_ref()).filter(ObjectKey::is_member) {
             let head = member.head().store_key().clone();
             if self.is_lost(&head)? {
                 return Ok(Sifted::Quarantine(head));

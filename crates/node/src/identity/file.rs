@@ -39,6 +39,8 @@ pub(super) enum FileKind {
     Backup,
     /// The ring that the node had when it learned of its removal.
     Removed,
+    /// The highest collection round that the store is known to have had.
+    Round,
 }
 
 impl FileKind {
@@ -51,6 +53,7 @@ impl FileKind {
             Self::Join => "join",
             Self::Backup => "backup",
             Self::Removed => "removed",
+            Self::Round => "round",
         }
     }
 
@@ -63,6 +66,7 @@ impl FileKind {
             Self::Join => 4,
             Self::Backup => 5,
             Self::Removed => 6,
+            Self::Round => 7,
         }
     }
 }

@@ -1,49 +1,86 @@
-//! The completion time of the last backup. It is persisted so that a restart doesn't trigger a missed-backup
-//! alert.
+//! The numbers in `identity/` that a node can start without.
 
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use stator_core::protocol::collect::CollectRound;
 use stator_core::time::WallTime;
 
 use super::file::{self, FileKind};
 
 #[derive(Debug)]
-pub(crate) struct LastBackup {
+struct NumberFile {
+    kind: FileKind,
     /// Locked during a write. Readers never wait for the disk.
     directory: Mutex<PathBuf>,
-    /// Seconds since the Unix epoch, or 0 if there has been no backup.
-    seconds: AtomicU64,
+    /// 0 if the file is missing or damaged.
+    number: AtomicU64,
 }
 
-impl LastBackup {
-    /// Reads the time from `identity/`. Only a metric depends on it, so a damaged file doesn't stop the node.
-    pub(crate) fn load(directory: PathBuf) -> Self {
-        let payload = file::read(&directory, FileKind::Backup).unwrap_or_else(|error| {
-            tracing::warn!(%error, "identity/backup can't be read: the next backup replaces it");
+impl NumberFile {
+    fn load(directory: PathBuf, kind: FileKind) -> Self {
+        let payload = file::read(&directory, kind).unwrap_or_else(|error| {
+            tracing::warn!(%error, "identity/{} can't be read, and will be replaced", kind.name());
             None
         });
-        let seconds = payload.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes);
-        Self { directory: Mutex::new(directory), seconds: AtomicU64::new(seconds) }
+        let number = payload.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes);
+        Self { kind, directory: Mutex::new(directory), number: AtomicU64::new(number) }
+    }
+
+    fn get(&self) -> u64 {
+        self.number.load(Ordering::Relaxed)
+    }
+
+    /// Blocks until the new number is on disk, unless it is unchanged.
+    fn update(&self, change: impl FnOnce(u64) -> u64) -> io::Result<()> {
+        let directory = self.directory.lock();
+        let number = change(self.get());
+        if number != self.get() {
+            file::write(&directory, self.kind, &number.to_be_bytes())?;
+            self.number.store(number, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+}
+
+/// When the last backup ended. It is kept so that a restart doesn't trigger a missed-backup alert.
+#[derive(Debug)]
+pub(crate) struct LastBackup(NumberFile);
+
+impl LastBackup {
+    pub(crate) fn load(directory: PathBuf) -> Self {
+        Self(NumberFile::load(directory, FileKind::Backup))
     }
 
     pub(crate) fn get(&self) -> Option<WallTime> {
-        let seconds = self.seconds.load(Ordering::Relaxed);
+        let seconds = self.0.get();
         (seconds > 0).then(|| WallTime::from_millis(seconds.saturating_mul(1000)))
     }
 
-    /// Blocks until the time is on disk.
+    /// Syncs at most once per second, however often clients report a backup.
     pub(crate) fn set(&self, time: WallTime) -> io::Result<()> {
-        let seconds = time.as_millis() / 1000;
-        let directory = self.directory.lock();
-        // Sync at most once per second, however often clients report a backup.
-        if self.seconds.load(Ordering::Relaxed) != seconds {
-            file::write(&directory, FileKind::Backup, &seconds.to_be_bytes())?;
-            self.seconds.store(seconds, Ordering::Relaxed);
-        }
-        Ok(())
+        self.0.update(|_| time.as_millis() / 1000)
+    }
+}
+
+/// The highest collection round at any start or restore. Fencing tokens continue above it, even if a sole owner has lost
+/// the rounds in its store.
+#[derive(Debug)]
+pub(crate) struct HighestRound(NumberFile);
+
+impl HighestRound {
+    pub(crate) fn load(directory: PathBuf) -> Self {
+        Self(NumberFile::load(directory, FileKind::Round))
+    }
+
+    pub(crate) fn get(&self) -> CollectRound {
+        CollectRound(self.0.get())
+    }
+
+    pub(crate) fn raise(&self, round: CollectRound) -> io::Result<()> {
+        self.0.update(|old| old.max(round.0))
     }
 }
 

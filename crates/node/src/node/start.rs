@@ -19,6 +19,7 @@ use stator_core::protocol::mark::Mark;
 use stator_core::protocol::store::Store;
 use stator_core::quote::shell_word;
 use stator_core::random::Random;
+use stator_core::replica::Rounds;
 use stator_core::ring::BucketLimit;
 use stator_core::ring::view::View;
 use stator_core::ring::{Member, Ring};
@@ -36,7 +37,7 @@ use crate::error::StartError;
 use crate::failure::Failure;
 use crate::first_release;
 use crate::handle::{InFlight, NodeCounters, NodeHandle, Shared};
-use crate::identity::{DataDir, Identity, LastBackup, spawn_saver};
+use crate::identity::{DataDir, HighestRound, Identity, LastBackup, spawn_saver};
 use crate::key_locks::KeyLocks;
 use crate::mail::{MembershipMailbox, ShardEvent};
 use crate::me::{JoinStatus, Me, SecretMismatch};
@@ -102,8 +103,30 @@ fn try_start(mut config: NodeConfig) -> Result<Node, StartError> {
     let (store, claim) = claim_store(&config.engine, &data_dir, &mut identity)?;
     log_startup(&config, &identity, claim, &data_dir);
     let store_condition = claim.store_condition();
-    NodeParts { config, clock, data_dir, listener, identity, store, store_condition, random }
-        .assemble()
+    let highest_round = record_highest_round(&*store, &identity);
+    NodeParts {
+        config,
+        clock,
+        data_dir,
+        listener,
+        identity,
+        store,
+        store_condition,
+        highest_round,
+        random,
+    }
+    .assemble()
+}
+
+/// A node starts even if this fails, as on a full disk.
+fn record_highest_round(store: &dyn Store, identity: &Identity) -> HighestRound {
+    let highest = identity.highest_round();
+    let mut rounds = Rounds::default();
+    let loaded = rounds.load(|_| true, store).map_err(io::Error::other);
+    if let Err(error) = loaded.and_then(|()| highest.raise(rounds.highest())) {
+        tracing::warn!(%error, "identity/round can't be updated");
+    }
+    highest
 }
 
 fn validate(config: &NodeConfig) -> Result<(), StartError> {
@@ -290,6 +313,7 @@ struct NodeParts {
     identity: Identity,
     store: Arc<dyn Store>,
     store_condition: StoreCondition,
+    highest_round: HighestRound,
     random: Random,
 }
 
@@ -372,6 +396,7 @@ impl NodeParts {
             top,
             backup_pacers,
             last_backup: LastBackup::load(self.data_dir.identity()),
+            highest_round: self.highest_round,
         });
         let data_dir = self.data_dir;
         let threads =

@@ -1,7 +1,9 @@
 //! Offline acceptance of data loss, for when no other replica has a stopped node's lost data (safety rule 19,
 //! lost data).
 
+use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use stator_core::protocol::store::{Batch, Keyspace, Store, StoreError};
 use stator_core::replica::salvage::Ownership;
@@ -16,13 +18,34 @@ use crate::first_release;
 use crate::identity::{DataDir, Identity};
 use crate::owner::open_claimed;
 
-/// The outcome of [`accept_loss`].
-#[derive(Debug)]
+/// The loss that [`accept_loss`] has found. The caller lists the objects before it drops them, so that no interruption
+/// loses their names.
+#[must_use]
 pub struct AcceptedLoss {
     /// Where the damaged files were set aside, if any were.
     pub quarantine_path: Option<PathBuf>,
-    /// The names of the objects known to be lost, which now read as absent.
-    pub dropped: Vec<String>,
+    /// The names of the objects known to be lost.
+    pub lost: Vec<String>,
+    removal: Batch,
+    store: Arc<dyn Store>,
+    data_dir: DataDir,
+}
+
+impl fmt::Debug for AcceptedLoss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AcceptedLoss").field("lost", &self.lost).finish_non_exhaustive()
+    }
+}
+
+impl AcceptedLoss {
+    /// Makes the lost objects read as absent.
+    pub fn drop_objects(&mut self) -> Result<(), StartError> {
+        if self.removal.is_empty() {
+            return Ok(());
+        }
+        write_removal(&*self.store, std::mem::take(&mut self.removal))
+            .map_err(|source| StartError::Store { path: self.data_dir.store(), source })
+    }
 }
 
 /// Accepts data loss in the partitions that only this stopped node owns, so that it can restart with whatever
@@ -47,8 +70,9 @@ pub fn accept_loss(path: &Path) -> Result<AcceptedLoss, StartError> {
     if quarantine_path.is_none() {
         quarantine_damaged_values(&*store, ownership).map_err(store_error)?;
     }
-    let dropped = drop_lost(&*store, ownership).map_err(store_error)?;
-    Ok(AcceptedLoss { quarantine_path, dropped })
+    let mut removal = Batch::new();
+    let lost = drop_lost_objects(&*store, ownership, &mut removal).map_err(store_error)?;
+    Ok(AcceptedLoss { quarantine_path, lost, removal, store, data_dir })
 }
 
 /// Finds the lost values that no request has met yet, which would otherwise take another stop.
@@ -70,15 +94,10 @@ pub(super) fn quarantine_damaged_values(
     Ok(())
 }
 
-fn drop_lost(store: &dyn Store, ownership: Ownership<'_>) -> Result<Vec<String>, StoreError> {
-    let mut batch = Batch::new();
-    let dropped = drop_lost_objects(store, ownership, &mut batch)?;
-    if !dropped.is_empty() {
-        // The feed has no entries for these deletions, so its readers must start over.
-        store.drop_range(Keyspace::Meta, &change_log_rows())?;
-        store.drop_range(Keyspace::Meta, &key_index_rows())?;
-        store.write(&[batch])?;
-        store.sync()?;
-    }
-    Ok(dropped)
+fn write_removal(store: &dyn Store, removal: Batch) -> Result<(), StoreError> {
+    // The feed has no entries for these deletions, so its readers must start over.
+    store.drop_range(Keyspace::Meta, &change_log_rows())?;
+    store.drop_range(Keyspace::Meta, &key_index_rows())?;
+    store.write(&[removal])?;
+    store.sync()
 }

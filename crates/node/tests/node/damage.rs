@@ -98,7 +98,7 @@ async fn damaged_block_stops_node_until_loss_is_accepted() {
     let error = Node::start(config(dir.path())).await.expect_err("the lost keys are unknown");
     assert!(matches!(error, StartError::DataLost { .. }), "{error}");
     assert_rescue_reads_past_damage(dir.path());
-    accept_loss(dir.path()).expect("accepted");
+    accept_loss(dir.path()).and_then(|mut loss| loss.drop_objects()).expect("accepted");
 
     let node = start_ready(config(dir.path())).await;
     let mut lost_count = 0;

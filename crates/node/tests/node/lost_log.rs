@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use stator_core::object::{Metadata, ObjectKey, Value, WriteId};
+use stator_core::protocol::collect::CollectRound;
+use stator_core::protocol::query::Query;
 use stator_core::protocol::request::{
     Operation, RequestError, Response, StrongOutcome, StrongRequest,
 };
@@ -138,6 +140,25 @@ async fn single_node_with_lost_log_tail_requires_accept_loss() {
 }
 
 #[tokio::test]
+async fn version_rises_although_a_restored_round_is_lost() {
+    let dir = temp_dir();
+    let config = || disk_config("n1", dir.path());
+    let node = start_ready(config()).await;
+    fill_segment(&node.handle(), dir.path(), "filler").await;
+    let ahead_of_the_clock = CollectRound(1 << 52);
+    assert!(node.handle().query(Query::RaiseRounds(ahead_of_the_clock)).await.is_complete());
+    let version = write_strong(&node.handle(), Condition::None, "late").await.expect("agreed");
+    node.stop().await;
+    remove_segments_with(dir.path(), "late");
+
+    accept_loss(dir.path()).and_then(|mut loss| loss.drop_objects()).expect("accepted");
+    let node = start_ready(config()).await;
+    let next_version = write_strong(&node.handle(), Condition::None, "new").await.expect("agreed");
+    assert!(next_version > version, "version {next_version} after {version}");
+    node.stop().await;
+}
+
+#[tokio::test]
 async fn lost_old_segment_affects_only_its_values() {
     let dir = temp_dir();
     let config = || disk_config("n1", dir.path());
@@ -186,7 +207,11 @@ async fn lost_old_segment_affects_only_its_values() {
     assert!(next_version > version, "version {next_version} after {version}");
     node.stop().await;
 
-    let mut dropped = accept_loss(dir.path()).expect("accepted").dropped;
+    let mut dropped = accept_loss(dir.path()).expect("accepted").lost;
+    let mut repeated = accept_loss(dir.path()).expect("accepted");
+    assert_eq!(repeated.lost, dropped, "an interrupted run has kept the names");
+    repeated.drop_objects().expect("dropped");
+    drop(repeated);
     // Some fillers were in the same segment.
     dropped.retain(|name| !name.contains("second") && !name.contains("filler"));
     assert_eq!(dropped, [key("dropped").to_string()]);

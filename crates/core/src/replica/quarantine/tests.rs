@@ -1,5 +1,9 @@
 use super::super::tests::{Disk, mint, object, replica};
 use super::*;
+use crate::identity::NodeId;
+use crate::object::Container;
+use crate::protocol::store::WriteOp;
+use crate::ring::tests::single_partition_ring;
 
 #[test]
 fn damage_does_not_affect_other_objects() {
@@ -30,4 +34,38 @@ fn rewritten_object_stays_quarantined_if_its_record_is_damaged() {
         assert_eq!(restarted.quarantine.objects[&store_key].name.as_ref(), Some(&key));
         assert!(restarted.read(&key, &disk, &mut out).is_err(), "the apple is missing");
     }
+}
+
+#[test]
+fn lost_head_is_dropped_with_its_members_and_lost_member_alone() {
+    let mut replica = replica(1);
+    let mut disk = Disk::default();
+    let mut out = Effects::new();
+    let rows = |set: &[u8]| {
+        let head = object("sets", set);
+        let short = head.member_key(Container::Set, b"short");
+        let long = head.member_key(Container::Set, &[b'x'; 1000]);
+        [head, short, long]
+    };
+    let headless = rows(b"headless");
+    let torn = rows(b"torn");
+    for key in headless.iter().chain(&torn) {
+        mint(&mut replica, &mut disk, key, "row");
+    }
+    for key in [&headless[0], &torn[1]] {
+        disk.damaged.push(key.store_key().as_bytes().clone());
+        assert!(replica.read(key, &disk, &mut out).is_err());
+    }
+    disk.apply(&mut out);
+
+    let ring = single_partition_ring(1, 1);
+    let ownership = Ownership { me: NodeId::new(1), ring: &ring, previous: None };
+    let mut batch = Batch::new();
+    drop_lost_objects(&disk, ownership, &mut batch).expect("the keys are readable");
+    let deleted = batch.into_ops().into_iter().filter_map(|op| match op {
+        WriteOp::Delete { keyspace: Keyspace::Objects, key } => Some(key),
+        _ => None,
+    });
+    let expected = headless.iter().chain([&torn[1]]).map(|key| key.store_key().as_bytes().clone());
+    assert_eq!(deleted.collect::<BTreeSet<_>>(), expected.collect());
 }

@@ -35,12 +35,12 @@ fn partition_is_dropped_only_if_replicated() {
 
 #[test]
 fn accepted_loss_skips_versions_without_round_record() {
-    let round_after = |boot, millis| {
+    let round_after = |recorded, millis| {
         let mut batch = Batch::new();
         SalvageAction::AcceptLoss.record(
             PARTITION,
             &Rounds::default(),
-            BootNumber(boot),
+            CollectRound(recorded),
             WallTime::from_millis(millis),
             &mut batch,
         );
@@ -52,11 +52,10 @@ fn accepted_loss_skips_versions_without_round_record() {
         });
         entry.expect("the round is written").1.round.0
     };
-    assert!(round_after(1, 0) >= MAX_BALLOT_LEAD);
-    assert!(round_after(2, 0) >= round_after(1, 0) + MAX_BALLOT_LEAD);
-    // Each restore of a backup adds about one lead.
     let in_2027 = 1_800_000_000_000;
-    assert!(round_after(1, in_2027) > 1_000 * MAX_BALLOT_LEAD);
+    assert!(round_after(0, in_2027) >= 1_000 * in_2027);
+    let ahead_of_the_clock = 2_000 * in_2027;
+    assert!(round_after(ahead_of_the_clock, in_2027) >= ahead_of_the_clock + 2 * MAX_BALLOT_LEAD);
 }
 
 #[test]
