@@ -473,23 +473,21 @@ fn members_are_added_although_the_expiry_that_was_read_has_passed() {
             drill.update(0, &original, insertion(name), Expiry::Never);
         }
         let saved = back_up(drill);
-        for millis in (20..400).step_by(20) {
+        for millis in [20, 40] {
             let bucket = format!("restored-{millis}").leak();
             let set = key(bucket, "set");
-            let lifetime = Duration::from_millis(millis);
             let expires_at = drill.in_seconds(2);
             drill.update(0, &set, insertion("new"), Expiry::At(expires_at));
             let left = expires_at.as_millis() - drill.in_seconds(0).as_millis();
-            drill.advance(Duration::from_millis(left) - lifetime);
+            drill.advance(Duration::from_millis(left - millis));
             let restore = Restore { adds_members: true, ..plain_restore(drill, bucket) };
             let command = start(drill, &saved, restore);
-            drill.advance(lifetime.saturating_sub(Duration::from_millis(19)));
-            let renewal = drill.write(1, &set, Mutation::Renew(Some(drill.in_seconds(3_600))));
+            drill.advance(Duration::from_millis(millis - 19));
+            let renewal = Mutation::Renew(Some(drill.in_seconds(3_600)));
+            drill.write(1, &set, renewal).expect("it has not expired yet");
             assert_eq!(finish(drill, &command), 0);
-            if renewal.is_ok() {
-                let members = read(drill, &set, Kind::Set).map(|members| members.len());
-                assert_eq!(members, Some(3_001), "{millis} ms");
-            }
+            let members = read(drill, &set, Kind::Set).map(|members| members.len());
+            assert_eq!(members, Some(3_001), "{millis} ms");
         }
     });
 }

@@ -457,7 +457,6 @@ fn store_onto_its_own_source_keeps_a_concurrent_write() {
             "ZCOUNT # 0.5 2",
         ],
         ["ZADD # 8 b", "ZUNIONSTORE # 2 # other", "ZUNIONSTORE # 2 other #", "ZCOUNT # 10 10"],
-        ["ZADD # 8 a 8 b", "ZUNIONSTORE # 1 # WEIGHTS 0.5", "ZREM # a", "ZCARD #"],
     ];
     run_drill(3, 1, |drill| {
         let databases = [0, database::FIRST_STRONG];
@@ -475,6 +474,21 @@ fn store_onto_its_own_source_keeps_a_concurrent_write() {
                 drill.world.finish_tasks();
                 assert_eq!(drill.run_pipeline(2, check), ["1"], "{name}");
             }
+        }
+    });
+}
+
+/// At different replicas, the new score would win over a concurrent removal, like any addition.
+#[test]
+fn decay_does_not_bring_back_a_member_that_its_replica_has_removed() {
+    run_drill(3, 1, |drill| {
+        for millis in 0..30 {
+            drill.run_pipeline(0, pipeline(0, &["ZADD board 8 a 8 b"]));
+            drill.world.send_pipeline(0, pipeline(0, &["ZUNIONSTORE board 1 board WEIGHTS 0.5"]));
+            let delay = Duration::from_millis(millis);
+            drill.run_pipeline(0, Pipeline { delay, ..pipeline(0, &["ZREM board a"]) });
+            drill.world.finish_tasks();
+            assert_eq!(drill.run_pipeline(2, pipeline(0, &["ZCARD board"])), ["1"], "{millis} ms");
         }
     });
 }
