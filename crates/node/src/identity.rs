@@ -139,14 +139,23 @@ impl DataDir {
         paths
     }
 
+    /// The store that was quarantined since `boot` last used it.
+    pub(crate) fn store_quarantined_after(&self, boot: BootNumber) -> Option<PathBuf> {
+        self.candidates(QUARANTINE_PREFIX, boot).take_while(|path| file_system::exists(path)).last()
+    }
+
     /// A place for the damaged files of a store that stays in use.
     pub(crate) fn unused_damaged_path(&self, boot: BootNumber) -> PathBuf {
         self.unused_path(DAMAGED_PREFIX, boot)
     }
 
     fn unused_path(&self, prefix: &str, boot: BootNumber) -> PathBuf {
-        let candidates = (0..).map(|suffix| self.root.join(format!("{prefix}{}-{suffix}", boot.0)));
-        candidates.into_iter().find(|path| !file_system::exists(path)).expect("some number is free")
+        let mut candidates = self.candidates(prefix, boot);
+        candidates.find(|path| !file_system::exists(path)).expect("some number is free")
+    }
+
+    fn candidates(&self, prefix: &str, boot: BootNumber) -> impl Iterator<Item = PathBuf> {
+        (0..u32::MAX).map(move |suffix| self.root.join(format!("{prefix}{}-{suffix}", boot.0)))
     }
 
     /// Returns an unused path for the copy that will replace the store.

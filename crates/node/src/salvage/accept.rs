@@ -70,6 +70,9 @@ pub fn accept_loss(path: &Path) -> Result<AcceptedLoss, StartError> {
     if quarantine_path.is_none() {
         quarantine_damaged_values(&*store, ownership).map_err(store_error)?;
     }
+    // An interrupted run may have made the copy, and not reported it.
+    let quarantine_path =
+        quarantine_path.or_else(|| data_dir.store_quarantined_after(identity.store_boot));
     let mut removal = Batch::new();
     let lost = drop_lost_objects(&*store, ownership, &mut removal).map_err(store_error)?;
     Ok(AcceptedLoss { quarantine_path, lost, removal, store, data_dir })

@@ -125,12 +125,11 @@ async fn single_node_with_lost_log_tail_requires_accept_loss() {
         let error = Node::start(config()).await.expect_err("any key may be lost");
         assert!(matches!(error, StartError::DataLost { .. }), "{error}");
     }
-    assert!(
-        accept_loss(dir.path())
-            .expect("accepted")
-            .quarantine_path
-            .is_some_and(|quarantine_dir| quarantine_dir.is_dir())
-    );
+    // The second run may follow one that was killed before its report.
+    for _ in 0..2 {
+        let aside = accept_loss(dir.path()).expect("accepted").quarantine_path;
+        assert!(aside.is_some_and(|aside| aside.is_dir()));
+    }
     let node = start_ready(config()).await;
     assert_eq!(values(&node.handle(), "early").await, [b"milk"]);
     let next_version =
