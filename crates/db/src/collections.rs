@@ -325,7 +325,7 @@ fn differences(old: &Document, new: &Document, rescorings: &mut Rescorings) -> O
             let mut update = |name| {
                 let score = new.get(name)?;
                 let is_increment = rescorings.get(name).is_some_and(|rule| rule.is_increment());
-                let Some(amount) = exact_difference(old.get(name), score).filter(|_| is_increment)
+                let Some(amount) = increment_between(old.get(name), score).filter(|_| is_increment)
                 else {
                     return Some(Update::Set(Document::Register(score.clone())));
                 };
@@ -338,15 +338,15 @@ fn differences(old: &Document, new: &Document, rescorings: &mut Rescorings) -> O
     }
 }
 
-/// An amount has fewer digits than a score such as 1e-20.
-fn exact_difference(old: Option<&Bytes>, new: &Bytes) -> Option<Amount> {
-    let exact = |score: &Bytes| {
-        let is_exact =
-            |amount: &Amount| parse_score(amount.to_string().as_bytes()) == parse_score(score);
-        Amount::parse(score).filter(is_exact)
-    };
-    let difference = exact(new)? - old.map_or(Some(Amount::default()), exact)?;
-    difference.is_in_range().then_some(difference)
+/// The increment from one score to another, unless an amount has too few digits for a new score such as 1e-20.
+fn increment_between(old: Option<&Bytes>, new: &Bytes) -> Option<Amount> {
+    const MAX_RELATIVE_ERROR: f64 = 1e-12;
+    let score = parse_score(new)?;
+    let amount = Amount::parse(new)?;
+    let error = parse_score(amount.to_string().as_bytes())? - score;
+    let increment = amount - old.map_or(Some(Amount::default()), |old| Amount::parse(old))?;
+    (error.abs() <= score.abs() * MAX_RELATIVE_ERROR && increment.is_in_range())
+        .then_some(increment)
 }
 
 fn cursor_at(position: &ListPosition) -> u64 {
