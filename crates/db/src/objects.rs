@@ -138,9 +138,11 @@ impl Db<'_> {
         if object.reply.state.entries().is_empty() {
             return Ok(GetResponse { members: None, ..object.reply });
         }
+        let started_at = self.now();
         let content = match object.value(MAX_DOCUMENT_BYTES).await? {
             Some(document) => {
-                let value = self.to_value(&document, object.head.expires_at).await?;
+                let mut value = self.to_value(&document, None).await?;
+                value.metadata.expires_at = object.current_expiry(started_at).await?;
                 // Computing the digest requires an encoded copy.
                 self.budget.reserve(value.bytes.len()).await?;
                 Content::Value(value)

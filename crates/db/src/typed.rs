@@ -12,6 +12,8 @@ mod index;
 mod replace;
 mod update;
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures_util::future::join_all;
 use stator_core::object::{Cell, Container, Content, Entry, ObjectKey, ObjectState};
@@ -22,7 +24,7 @@ use stator_core::protocol::request::{
 };
 use stator_core::protocol::snapshot::{MAX_SNAPSHOT_BYTES, MAX_SNAPSHOT_ROWS, MemberQuery};
 use stator_core::quorum::{Level, QuorumSettings};
-use stator_core::time::Stamp;
+use stator_core::time::{Stamp, WallTime};
 use stator_core::types::{
     Document, Head, Kind, Positions, Rank, Removal, Score, ScoreRange, Seen, TypeError,
     member_value,
@@ -172,6 +174,23 @@ impl<'a> TypedObject<'a> {
                 return Ok(Some(value).filter(|value| !is_deleted && !value.is_empty()));
             }
         }
+    }
+
+    /// The expiry, after a read of the members that began at `started_at`. If that took half of their remaining life, the
+    /// head is read again. Otherwise a large collection that is renewed every second could look expired.
+    pub(crate) async fn current_expiry(
+        &self,
+        started_at: WallTime,
+    ) -> Result<Option<WallTime>, Error> {
+        let now = self.db.now();
+        let elapsed = Duration::from_millis(now.as_millis().saturating_sub(started_at.as_millis()));
+        let is_near = self.head.expires_at.is_some_and(|at| at <= now.after(elapsed));
+        if !is_near || self.head.stored_container().is_none() {
+            return Ok(self.head.expires_at);
+        }
+        let current = Box::pin(TypedObject::read(self.db, self.key)).await?.head;
+        let is_same = current.floor == self.head.floor && !current.is_deleted;
+        Ok(if is_same { current.expires_at } else { self.head.expires_at })
     }
 
     /// Whether the collection was deleted after its head was read, so that later pages may have lacked members. Fails if
