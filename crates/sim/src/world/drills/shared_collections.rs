@@ -5,12 +5,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, join, join_all};
+use futures_util::future::{BoxFuture, join_all};
 use stator_core::object::ObjectKey;
 use stator_core::protocol::request::{ClientResult, Operation, Outcome};
 use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::types::{Document, Kind, Update};
-use stator_db::{Db, Error, Expiry, Mutation, Node, Preconditions, Put, json};
+use stator_db::{Db, Error, Expiry, Mutation, Put, json};
 use stator_redis::database;
 
 use super::failing_node::FailingNode;
@@ -571,31 +571,5 @@ fn checkout_beyond_a_cut_is_refused_instead_of_removing_an_unread_item() {
         drill.wait(90);
         assert_eq!(delete(drill), Ok(()));
         assert_eq!(drill.get(3, &cart).as_deref(), Ok(r#"["pear"]"#));
-    });
-}
-
-#[test]
-fn large_set_is_found_although_its_read_outlasts_the_expiry_before_a_renewal() {
-    run_drill(3, 1, |drill| {
-        let set = key("default", "set");
-        let members = (0..5_000).map(|number| (number.to_string().into(), true));
-        let expires_at = drill.in_seconds(10);
-        drill.update(0, &set, Update::Members(members.collect()), Expiry::At(expires_at));
-        let left = expires_at.as_millis() - drill.in_seconds(0).as_millis();
-        drill.advance(Duration::from_millis(left - 25));
-        let renewal = Mutation::Renew(Some(drill.in_seconds(3_600)));
-        let is_found = drill.call_node(0, async move |node| {
-            let db = node.db();
-            let renew = async {
-                node.sleep(Duration::from_millis(10)).await;
-                db.write(set.clone(), renewal, Preconditions::default()).await
-            };
-            let (read, renewed) = join(db.get(&set), renew).await;
-            renewed.expect("it has not expired yet");
-            assert!(db.now() > expires_at, "the read is too quick for this drill");
-            let state = read.expect("the cluster is healthy").state;
-            state.siblings().iter().any(|sibling| sibling.live(db.now()).is_some())
-        });
-        assert!(is_found);
     });
 }

@@ -4,9 +4,10 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures_util::future::join;
 use stator_core::object::ObjectKey;
 use stator_core::types::Update;
-use stator_db::{Db, Expiry, Node};
+use stator_db::{Db, Expiry, Mutation, Node, Preconditions};
 
 use super::{Drill, SimulatedNode, add, key, run_drill};
 use crate::network::Direction;
@@ -186,5 +187,32 @@ fn silent_primary_delays_only_the_first_update_of_an_expired_counter() {
         let increment = async |db: Db<'_>, key| assert_eq!(db.increment(&key, 1).await, Ok(1));
         let times = counters.map(|counter| time(drill, 0, counter, increment));
         assert!(times[1] < Duration::from_millis(250), "{times:?}");
+    });
+}
+
+#[test]
+fn large_set_is_found_although_its_read_outlasts_the_expiry_before_a_renewal() {
+    run_drill(3, 1, |drill| {
+        let set = key("default", "set");
+        let members = (0..5_000).map(|number| (number.to_string().into(), true));
+        let expires_at = drill.in_seconds(10);
+        drill.update(0, &set, Update::Members(members.collect()), Expiry::At(expires_at));
+        let left = expires_at.as_millis() - drill.in_seconds(0).as_millis();
+        drill.advance(Duration::from_millis(left - 100));
+        lag(drill, &[1, 2], &[0], Duration::from_millis(20));
+        let renewal = Mutation::Renew(Some(drill.in_seconds(3_600)));
+        let is_found = drill.call_node(0, async move |node| {
+            let db = node.db();
+            let renew = async {
+                node.sleep(Duration::from_millis(30)).await;
+                db.write(set.clone(), renewal, Preconditions::default()).await
+            };
+            let (read, renewed) = join(db.get(&set), renew).await;
+            renewed.expect("it has not expired yet");
+            assert!(db.now() > expires_at, "the read is too quick for this drill");
+            let state = read.expect("the cluster is healthy").state;
+            state.siblings().iter().any(|sibling| sibling.live(db.now()).is_some())
+        });
+        assert!(is_found);
     });
 }
