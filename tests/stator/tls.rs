@@ -81,7 +81,7 @@ fn commands_work_with_optional_and_required_tls() {
     let status = assert_success(&run_tls(first, &ca, &["cluster", "status"]));
     assert!(!status.contains("can't be queried"), "{status}");
     assert_success(&run_tls(second, &ca, &["add", "strong.counts", "visits"]));
-    let load = ["--duration", "200ms", "--warm-up", "0s", "--conns", "4", "--keys", "8"];
+    let load = ["--mix", "load", "--conns", "4", "--keys", "8"];
     assert_success(&run_tls(second, &ca, &[&["bench"], &load[..]].concat()));
     let resp = ["bench", "--protocol", "resp", "--tls", "--resp", &second.resp];
     assert_success(&run_tls(second, &ca, &[&resp, &load[..]].concat()));
