@@ -311,8 +311,8 @@ impl Db<'_> {
     }
 }
 
-/// The update that turns one set or sorted set into another. It takes over the `rescorings` that are increments, since those
-/// also add up if two replicas mint them at once.
+/// The update that turns one set or sorted set into another. A plain sum becomes an increment and is removed from
+/// `rescorings`, since increments add up even if two replicas mint them at once.
 fn differences(old: &Document, new: &Document, rescorings: &mut Rescorings) -> Option<Update> {
     match (old, new) {
         (Document::Set(old), Document::Set(new)) => {
