@@ -139,7 +139,7 @@ fn infinite_script_does_not_block_other_clients() {
 
 #[test]
 fn strong_databases_flag_makes_all_databases_strong() {
-    let cluster = Cluster::with_founder_flags(3, &["--strong-databases"]);
+    let cluster = Cluster::with_founder_flags(3, &["--init", "--strong-databases"]);
     let mut redis = cluster.nodes.iter().map(|node| Redis::connect(&node.resp));
     let [mut first, mut second] = [redis.next(), redis.next()].map(|client| client.expect("three"));
     assert_eq!(first.command("SET lock a NX"), "+OK");
