@@ -1,23 +1,46 @@
 //! Runs `stator bench` with each protocol against real nodes, and checks its errors.
 
+use std::process::Output;
+
 use serde_json::Value;
 
 use crate::harness::{
     Cluster, Node, Redis, Request, assert_success, free_ports, json, run, stator, stderr,
 };
 
+/// So many operations include both kinds of an even mix.
+const ENOUGH_OPERATIONS: u64 = 30;
+
 /// Runs `stator bench --json` against a node and parses the report.
 fn run_bench(node: &Node, arguments: &[&str]) -> Value {
-    run_bench_for("400ms", node, arguments)
-}
-
-fn run_bench_for(duration: &str, node: &Node, arguments: &[&str]) -> Value {
-    let mut command = node.cli_command(&["bench", "--json", "--conns", "4"]);
-    command.args(["--warm-up", "50ms", "--duration", duration]).args(arguments);
-    command.env("STATOR_CLIENT_KEY", crate::native::key().expose());
-    let output = run(command);
+    let output = run_long_enough(node, &[&["--conns", "4"], arguments].concat());
     assert_success(&output);
     json(&output)
+}
+
+/// Runs `stator bench` for 400 ms, or longer if a slow machine answers too few requests in that time.
+fn run_long_enough(node: &Node, arguments: &[&str]) -> Output {
+    ["400ms", "2s", "8s", "30s"]
+        .into_iter()
+        .map(|duration| run_for(duration, node, arguments))
+        .find(|output| !is_too_short(output))
+        .expect("requests are answered within 30 s")
+}
+
+/// Whether a run has ended with neither an error nor enough operations.
+fn is_too_short(output: &Output) -> bool {
+    if !output.status.success() {
+        return stderr(output).contains("no request was answered in the measured time");
+    }
+    let report = json(output);
+    errors(&report) == 0 && report["operations"].as_u64() < Some(ENOUGH_OPERATIONS)
+}
+
+fn run_for(duration: &str, node: &Node, arguments: &[&str]) -> Output {
+    let mut command = node.cli_command(&["bench", "--json"]);
+    command.args(["--warm-up", "50ms", "--duration", duration]).args(arguments);
+    command.env("STATOR_CLIENT_KEY", crate::native::key().expose());
+    run(command)
 }
 
 fn errors(document: &Value) -> u64 {
@@ -104,8 +127,11 @@ fn open_loop_keeps_rate_and_reports_server_usage() {
     let (pid, plot) = (node.pid().to_string(), dir.path().join("plot.svg"));
     let mut arguments = vec!["--mix", "put", "--keys", "100", "--rate", "200", "--slot", "100ms"];
     arguments.extend(["--pid", &pid, "--plot", plot.to_str().expect("text"), "--histogram"]);
+    arguments.extend(["--conns", "4"]);
     // If the machine stalls throughout, nothing is sent and the command fails.
-    let document = run_bench_for("5s", &node, &arguments);
+    let output = run_for("5s", &node, &arguments);
+    assert_success(&output);
+    let document = json(&output);
     // At 200 requests per second, 1,000 are due in 5 s, whether or not this machine keeps up.
     assert_eq!(count(&document, "put") + errors(&document), 1_000, "{document}");
     let counts: Vec<(u64, u64)> =
@@ -175,9 +201,8 @@ fn reports_server_errors_with_advice() {
         (&[&large[..], &["--mix", "put"]].concat(), "no operation succeeded: put 413", "--value"),
         (&resp, "not RESP", "the port for the Redis protocol with --resp"),
     ] {
-        let mut command = node.cli_command(&["bench", "--keys", "2", "--conns", "2"]);
-        command.args(["--warm-up", "0s", "--duration", "2s"]).args(arguments);
-        let output = run(command);
+        let load = ["--keys", "2", "--conns", "2"];
+        let output = run_long_enough(&node, &[&load[..], arguments].concat());
         let text = stderr(&output);
         assert_eq!(output.status.code(), Some(1), "{text}");
         assert!(text.contains(expected) && text.contains(advice), "{text}");
@@ -186,8 +211,8 @@ fn reports_server_errors_with_advice() {
 
 #[test]
 fn reports_unreachable_server() {
-    let mut command = stator(&["bench", "--target", "redis", "--mix", "put", "--conns", "1"]);
-    command.args(["--warm-up", "0s", "--duration", "1s"]);
+    let mut command = stator(&["bench", "--target", "redis", "--mix", "load", "--conns", "1"]);
+    command.args(["--keys", "3"]);
     command.args(["--resp", &format!("127.0.0.1:{}", free_ports(1))]);
     let output = run(command);
     assert_eq!(output.status.code(), Some(1));
