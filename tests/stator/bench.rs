@@ -5,35 +5,39 @@ use std::process::Output;
 use serde_json::Value;
 
 use crate::harness::{
-    Cluster, Node, Redis, Request, assert_success, free_ports, json, run, stator, stderr,
+    Cluster, Node, Redis, Request, StallWatch, assert_success, free_ports, json, run, stator,
+    stderr,
 };
 
-/// So many operations include both kinds of an even mix.
-const ENOUGH_OPERATIONS: u64 = 30;
+const KINDS: [&str; 3] = ["get", "put", "rmw"];
 
-/// Runs `stator bench --json` against a node and parses the report.
-fn run_bench(node: &Node, arguments: &[&str]) -> Value {
-    let output = run_long_enough(node, &[&["--conns", "4"], arguments].concat());
+/// Runs `stator bench --json` until each of `kinds` has succeeded, and parses the report.
+fn run_bench(node: &Node, arguments: &[&str], kinds: &[&str]) -> Value {
+    let output = run_long_enough(node, &[&["--conns", "4"], arguments].concat(), kinds);
     assert_success(&output);
-    json(&output)
+    let report = json(&output);
+    for kind in KINDS.iter().filter(|kind| !kinds.contains(kind)) {
+        assert_eq!(count(&report, kind), 0, "{kind}: {report}");
+    }
+    report
 }
 
 /// Runs `stator bench` for 400 ms, or longer if a slow machine answers too few requests in that time.
-fn run_long_enough(node: &Node, arguments: &[&str]) -> Output {
+fn run_long_enough(node: &Node, arguments: &[&str], kinds: &[&str]) -> Output {
     ["400ms", "2s", "8s", "30s"]
         .into_iter()
         .map(|duration| run_for(duration, node, arguments))
-        .find(|output| !is_too_short(output))
-        .expect("requests are answered within 30 s")
+        .find(|output| !is_too_short(output, kinds))
+        .unwrap_or_else(|| panic!("{kinds:?} did not all succeed within 30 s"))
 }
 
-/// Whether a run has ended with neither an error nor enough operations.
-fn is_too_short(output: &Output) -> bool {
+/// Whether a run has ended without an error, but before each of `kinds` was answered.
+fn is_too_short(output: &Output, kinds: &[&str]) -> bool {
     if !output.status.success() {
         return stderr(output).contains("no request was answered in the measured time");
     }
     let report = json(output);
-    errors(&report) == 0 && report["operations"].as_u64() < Some(ENOUGH_OPERATIONS)
+    errors(&report) == 0 && kinds.iter().any(|kind| count(&report, kind) == 0)
 }
 
 fn run_for(duration: &str, node: &Node, arguments: &[&str]) -> Output {
@@ -46,6 +50,11 @@ fn run_for(duration: &str, node: &Node, arguments: &[&str]) -> Output {
 fn errors(document: &Value) -> u64 {
     let kinds = document["errors"].as_object().expect("errors by kind");
     kinds.values().filter_map(Value::as_u64).sum()
+}
+
+fn has_only_timeouts(document: &Value) -> bool {
+    let kinds = document["errors"].as_object().expect("errors by kind");
+    kinds.keys().all(|kind| kind.contains("did not answer within"))
 }
 
 fn count(document: &Value, kind: &str) -> u64 {
@@ -73,25 +82,28 @@ fn all_protocols_run_mixes_without_creating_siblings() {
         &["--protocol", "native"],
         &["--protocol", "resp", "--pipeline", "8", "--resp", &resp],
     ];
+    let mixes: [(&str, &str, &[&str]); 3] = [
+        ("a", "zipfian", &["get", "put"]),
+        ("f", "zipfian", &["get", "rmw"]),
+        ("c", "sequential", &["get"]),
+    ];
     for protocol in protocols {
-        let mix = |mix: &str, distribution: &str| {
+        for (mix, distribution, kinds) in mixes {
             let load = ["--keys", "60", "--value-size", "100", "--mix", mix];
             let keys = ["--distribution", distribution];
-            let document = run_bench(node, &[protocol, &load[..], &keys[..]].concat());
-            assert_eq!(errors(&document), 0, "{document}");
-            document
-        };
-        let a = mix("a", "zipfian");
-        assert!(count(&a, "put") > 0 && count(&a, "get") > 0 && count(&a, "rmw") == 0, "{a}");
-        let f = mix("f", "zipfian");
-        assert!(count(&f, "put") == 0 && count(&f, "get") > 0 && count(&f, "rmw") > 0, "{f}");
-        let c = mix("c", "sequential");
-        assert!(count(&c, "put") == 0 && count(&c, "get") > 0, "{c}");
-        let operations = count(&a, "put") + count(&a, "get");
-        assert_eq!(a["operations"].as_u64(), Some(operations));
-        let slots = a["over_time"].as_array().expect("slots").iter();
-        let slot_total: u64 = slots.filter_map(|slot| slot["operations"].as_u64()).sum();
-        assert_eq!(slot_total, operations);
+            let watch = StallWatch::start();
+            let report = run_bench(node, &[protocol, &load[..], &keys[..]].concat(), kinds);
+            if errors(&report) > 0 {
+                assert!(has_only_timeouts(&report) && watch.has_stalled(), "{report}");
+                // A put that has timed out may leave a sibling.
+                return;
+            }
+            let operations: u64 = kinds.iter().map(|kind| count(&report, kind)).sum();
+            assert_eq!(report["operations"].as_u64(), Some(operations));
+            let slots = report["over_time"].as_array().expect("slots").iter();
+            let slot_total: u64 = slots.filter_map(|slot| slot["operations"].as_u64()).sum();
+            assert_eq!(slot_total, operations);
+        }
     }
     for key in 0..60 {
         let name = format!("100-{key:08}");
@@ -105,7 +117,8 @@ fn load_mix_stores_keys_for_no_fill_reads() {
     let (_dir, node) = Node::standalone(&[]);
     let resp = ["--protocol", "resp", "--resp", &node.resp, "--dbnum", "3", "--keys", "500"];
     let load = ["--mix", "load", "--pipeline", "16", "--value-size", "10-20"];
-    let load_report = run_bench(&node, &[&resp[..], &load[..], &["--key-prefix", "p-"]].concat());
+    let load = [&resp[..], &load[..], &["--key-prefix", "p-"]].concat();
+    let load_report = run_bench(&node, &load, &["put"]);
     assert_eq!(count(&load_report, "put"), 500, "{load_report}");
     let mut redis = Redis::connect(&node.resp);
     assert_eq!(redis.command("SELECT 3"), "+OK");
@@ -116,8 +129,8 @@ fn load_mix_stores_keys_for_no_fill_reads() {
     }
     assert_eq!(redis.command("EXISTS p-00000500"), ":0");
     let get = ["--mix", "get", "--no-fill", "--key-prefix", "p-"];
-    let read_report = run_bench(&node, &[&resp[..], &get[..]].concat());
-    assert!(count(&read_report, "get") > 0 && count(&read_report, "put") == 0, "{read_report}");
+    let read_report = run_bench(&node, &[&resp[..], &get[..]].concat(), &["get"]);
+    assert_eq!(errors(&read_report), 0, "{read_report}");
 }
 
 #[test]
@@ -202,7 +215,7 @@ fn reports_server_errors_with_advice() {
         (&resp, "not RESP", "the port for the Redis protocol with --resp"),
     ] {
         let load = ["--keys", "2", "--conns", "2"];
-        let output = run_long_enough(&node, &[&load[..], arguments].concat());
+        let output = run_long_enough(&node, &[&load[..], arguments].concat(), &[]);
         let text = stderr(&output);
         assert_eq!(output.status.code(), Some(1), "{text}");
         assert!(text.contains(expected) && text.contains(advice), "{text}");
