@@ -5,6 +5,7 @@ use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::mark::Mark;
 use stator_core::protocol::message::AckMode;
 use stator_core::protocol::request::{ClientRequest, Operation};
+use stator_core::protocol::snapshot::MoreRows;
 use stator_core::quorum::QuorumSettings;
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::Epoch;
@@ -52,6 +53,7 @@ fn replicate(request: RequestId, purpose: Purpose) -> Input {
         purpose,
         key: key("milk"),
         state: EncodedState::from_state(&ObjectState::default()),
+        more_rows: MoreRows::NONE,
         acks: AckMode::ReceivedAndDurable,
     };
     Input::Peer { from: PEER, message }
@@ -69,8 +71,12 @@ fn ack(request: RequestId, stage: AckStage) -> ShardMessage {
 }
 
 fn get(client: u64) -> Input {
-    let operation =
-        Operation::Get { key: key("milk"), quorum: QuorumSettings::default(), with_context: true };
+    let operation = Operation::Get {
+        key: key("milk"),
+        quorum: QuorumSettings::default(),
+        with_context: true,
+        members: None,
+    };
     let deadline = Deadline::after(Instant::default(), Duration::from_secs(1));
     Input::Client(ClientRequest { id: ClientRequestId(client), operation, deadline })
 }
