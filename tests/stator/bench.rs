@@ -74,6 +74,13 @@ fn siblings(node: &Node, bucket: &str, key: &str) -> usize {
 
 #[test]
 fn all_protocols_run_mixes_without_creating_siblings() {
+    // A put that times out in a stall may leave a sibling, so the checks then need a new cluster.
+    assert!((0..5).any(|_| check_mixes().is_ok()), "a stall interrupted every attempt");
+}
+
+struct TimeoutInStall;
+
+fn check_mixes() -> Result<(), TimeoutInStall> {
     let cluster = Cluster::three();
     let node = &cluster.nodes[0];
     let resp = cluster.nodes.iter().map(|node| node.resp.as_str()).collect::<Vec<_>>().join(",");
@@ -95,8 +102,7 @@ fn all_protocols_run_mixes_without_creating_siblings() {
             let report = run_bench(node, &[protocol, &load[..], &keys[..]].concat(), kinds);
             if errors(&report) > 0 {
                 assert!(has_only_timeouts(&report) && watch.has_stalled(), "{report}");
-                // A put that has timed out may leave a sibling.
-                return;
+                return Err(TimeoutInStall);
             }
             let operations: u64 = kinds.iter().map(|kind| count(&report, kind)).sum();
             assert_eq!(report["operations"].as_u64(), Some(operations));
@@ -110,6 +116,7 @@ fn all_protocols_run_mixes_without_creating_siblings() {
         assert_eq!(siblings(node, "bench", &name), 1, "{name}");
         assert_eq!(siblings(node, "redis.0", &name), 1, "{name}");
     }
+    Ok(())
 }
 
 #[test]
