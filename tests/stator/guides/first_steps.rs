@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use super::markdown::Page;
 use super::session::Session;
 use crate::harness::{
-    Cluster, Node, assert_success, free_ports, read, run, stator, stdout, wait_until,
+    Cluster, Node, PARTITIONS, assert_success, free_ports, read, run, stator, stdout, wait_until,
 };
 
 const GET_STARTED: &str = "docs/get-started.md";
@@ -144,6 +144,9 @@ fn manually_started_nodes_form_cluster() {
             terminal.exports.push(line);
         } else if let Some(server) = line.strip_suffix(" &") {
             let mut command = terminal.command(&format!("exec {server}"));
+            if server.contains("--init") {
+                command.env("STATOR_PARTITIONS", PARTITIONS.to_string());
+            }
             command.stdout(Stdio::null()).stderr(Stdio::null());
             jobs.push(Job(command.spawn().expect("there is a shell")));
         } else if line == "stator cluster plan" {

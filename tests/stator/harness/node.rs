@@ -78,7 +78,8 @@ impl Node {
         command.args(["--resp", &self.resp, "--shards", "2", "--data"]).arg(&self.data);
         command.args(&self.flags).args(extra_flags);
         command.env("STATOR_REQUEST_TIMEOUT", format!("{REQUEST_TIMEOUT:?}"));
-        if extra_flags.contains(&"--init") {
+        let is_first = !self.data.exists() && !extra_flags.contains(&"--join");
+        if is_first || extra_flags.contains(&"--init") {
             command.env("STATOR_PARTITIONS", PARTITIONS.to_string());
         }
         command

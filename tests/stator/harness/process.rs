@@ -62,6 +62,10 @@ pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_stator");
 pub(crate) fn stator(arguments: &[&str]) -> Command {
     let mut command = isolated_command(Path::new(BINARY));
     command.args(arguments);
+    // A slow node accepts one connection in each turn of a shard, so the last of the default 64 could time out.
+    if matches!(arguments, ["restore", _, ..] | ["bucket", "copy", _, ..]) {
+        command.arg("--jobs=16");
+    }
     command
 }
 
