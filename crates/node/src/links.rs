@@ -29,7 +29,7 @@ use stator_wire::frame::{FrameError, HEADER_LEN};
 use stator_wire::hello::Lane;
 use stator_wire::proto::ShardEncoder;
 use tokio::sync::Notify;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 
 pub(crate) use dialer::{LinkEvent, OnEvent, is_expulsion};
 pub(crate) use handshake::{AcceptedConnection, ConnectError, DialledConnection, accept, dial};
@@ -226,6 +226,14 @@ impl Links {
                 peer.queue(false).flush();
             }
         }
+    }
+
+    /// Closes all links, and waits until the peers have read everything that was queued.
+    pub(crate) async fn close(&mut self) {
+        let peers = std::mem::take(&mut self.peers);
+        let closing: JoinSet<()> = peers.iter().map(|(_, peer)| peer.outbound.close()).collect();
+        drop(peers);
+        closing.join_all().await;
     }
 
     fn add(&mut self, node: NodeId, address: String, initial: Option<DialledConnection>) {

@@ -76,14 +76,21 @@ impl Listener {
         Self { me, socket }
     }
 
-    /// Spawns the accept loop, and returns a receiver of authenticated peer connections.
+    /// Spawns the accept loop, and returns a receiver of authenticated peer connections. When the node stops, the
+    /// receiver closes after the handshakes in progress.
     pub(crate) fn run(self) -> mpsc::Receiver<PeerConnection> {
         let (sender, receiver) = mpsc::channel(MAX_HANDSHAKES);
-        tokio::task::spawn_local(self.accept_loop(sender));
+        tokio::task::spawn_local(async move {
+            tokio::select! {
+                biased;
+                () = self.me.shutdown.wait() => {}
+                () = self.accept_loop(sender) => {}
+            }
+        });
         receiver
     }
 
-    async fn accept_loop(self, sender: mpsc::Sender<PeerConnection>) {
+    async fn accept_loop(&self, sender: mpsc::Sender<PeerConnection>) {
         let _guard = self.me.failure.guard();
         let handshake_permits = Arc::new(Semaphore::new(MAX_HANDSHAKES));
         let rejections = Rc::new(RefCell::new(RejectionLog::default()));

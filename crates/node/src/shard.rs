@@ -10,6 +10,7 @@ mod deferred;
 mod headroom;
 mod reader;
 mod route;
+mod stop;
 mod thread;
 mod timers;
 mod traffic;
@@ -31,9 +32,10 @@ use stator_core::time::Instant;
 use stator_wire::secret::Keyring;
 use tokio::runtime::Handle;
 
+use self::stop::StopSender;
 use crate::config::NodeConfig;
 use crate::links::Trunks;
-use crate::mail::{MembershipMailbox, ShardMailbox, mailbox};
+use crate::mail::{AcceptedStream, MembershipMailbox, ShardEvent, ShardMailbox, mailbox};
 use crate::me::Me;
 use crate::stats::Counters;
 use crate::store_writer::{ShardIndex, WriteQueue};
@@ -82,13 +84,15 @@ pub(crate) struct Shards {
     mailboxes: OnceLock<Arc<[ShardMailbox]>>,
     runtimes: OnceLock<Box<[Handle]>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
+    stop: StopSender,
 }
 
 impl Shards {
     pub(crate) fn new(parts: ShardParts) -> Self {
         let me = Arc::clone(&parts.me);
         let (mailboxes, runtimes, threads) = Default::default();
-        Self { parts: Mutex::new(Some(parts)), me, mailboxes, runtimes, threads }
+        let stop = StopSender::new(me.shards);
+        Self { parts: Mutex::new(Some(parts)), me, mailboxes, runtimes, threads, stop }
     }
 
     /// Starts the shards, unless they are already running.
@@ -102,7 +106,9 @@ impl Shards {
         let sealer = sealer(&parts.me.keyring, cluster);
         let mut runtimes = Vec::with_capacity(receivers.len());
         for (index, receiver) in (0..parts.me.shards).map(ShardIndex).zip(receivers) {
-            let setup = thread::Setup::new(&parts, index, sealer.clone(), Arc::clone(&mailboxes));
+            let stop = self.stop.subscribe();
+            let setup =
+                thread::Setup::new(&parts, index, sealer.clone(), Arc::clone(&mailboxes), stop);
             match thread::spawn(setup, receiver) {
                 Ok((thread, runtime)) => {
                     self.threads.lock().push(thread);
@@ -144,6 +150,19 @@ impl Shards {
     /// Abandons all pending requests, even on hung shards.
     pub(crate) fn close_calls(&self) {
         self.mailboxes().iter().for_each(|mailbox| mailbox.calls.close());
+    }
+
+    /// Hands a peer's connection to the shard that reads its lane.
+    pub(crate) async fn accept(&self, stream: AcceptedStream) {
+        let mailboxes = self.mailboxes();
+        if let Some(shard) = mailboxes.get(usize::from(stream.lane) % mailboxes.len().max(1)) {
+            let _ = shard.events.send(ShardEvent::Accepted(Box::new(stream))).await;
+        }
+    }
+
+    /// Stops the shards gracefully, and waits until they have sent their last responses.
+    pub(crate) async fn stop(&self) {
+        self.stop.stop().await;
     }
 
     /// Waits for all shard threads to exit, and prevents shards from starting later.

@@ -12,11 +12,14 @@ use crate::harness::{Cluster, Node, Redis, Request, StopGuard, TEST_TIMEOUT, wai
 /// One more than the number of replicas, so that some puts are forwarded to a stopping node.
 const NODES: usize = 4;
 const CLIENTS_PER_NODE: usize = 4;
+const KEYS_PER_CLIENT: usize = 8;
+const PUTS_BETWEEN_STOPS: usize = 100;
+/// In both, puts without contexts leave no siblings.
+const BUCKETS: [&str; 2] = ["redis.0", "strong.jobs"];
 
-/// Writes until `stop` is set, reconnecting when the node closes the connection, and returns the number of
-/// puts. Every put must succeed. The bucket is last-write-wins, so puts without contexts leave no siblings.
-fn write_until_stopped(address: &str, key: &str, stop: &AtomicBool) -> usize {
-    let mut written = 0;
+/// Writes until `stop` is set, and reconnects when the node closes the connection. Every put must succeed.
+fn write_until_stopped(address: &str, prefix: &str, written: &AtomicUsize, stop: &AtomicBool) {
+    let mut keys = (0..KEYS_PER_CLIENT).cycle();
     while !stop.load(Ordering::SeqCst) {
         // Check readiness first, like a load balancer. A refused connection is harmless, since no request was
         // sent.
@@ -29,52 +32,54 @@ fn write_until_stopped(address: &str, key: &str, stop: &AtomicBool) -> usize {
         stream.set_read_timeout(Some(TEST_TIMEOUT)).expect("a timeout above zero");
         let mut stream = BufReader::new(stream);
         while !stop.load(Ordering::SeqCst) {
+            let key = keys.next().expect("a cycle has no end");
             let request = format!(
-                "PUT /v1/kv/redis.0/{key} HTTP/1.1\r\nHost: {address}\r\nContent-Length: 1\r\n\r\nv"
+                "PUT /v1/kv/{prefix}{key} HTTP/1.1\r\nHost: {address}\r\nContent-Length: 1\r\n\r\nv"
             );
             stream.get_mut().write_all(request.as_bytes()).expect("the connection is open");
             let mut response = Vec::new();
             while response.last().is_none_or(|line: &String| line != "\r\n") {
                 let mut line = String::new();
                 let read = stream.read_line(&mut line).expect("an answer");
-                assert!(
-                    read > 0,
-                    "{address} closed the connection without a response after {written} puts"
-                );
+                assert!(read > 0, "{address} closed the connection without a response");
                 response.push(line);
             }
-            assert!(response[0].starts_with("HTTP/1.1 204"), "{response:?}");
-            written += 1;
+            assert!(response[0].starts_with("HTTP/1.1 204"), "{prefix}: {response:?}");
+            written.fetch_add(1, Ordering::SeqCst);
             if response.iter().any(|line| line.eq_ignore_ascii_case("connection: close\r\n")) {
                 break;
             }
         }
     }
-    written
 }
 
 #[test]
 fn rolling_restart_fails_no_keep_alive_puts() {
-    let mut cluster = Cluster::new(NODES);
+    let mut cluster = Cluster::unstarted(0, &[]);
+    // With different numbers of shards, one shard reads the messages for another.
+    cluster.add(NODES / 2, &["--shards", "4"]);
+    cluster.add(NODES / 2, &["--shards", "1"]);
+    cluster.form(&["--init"]);
     let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.http.clone()).collect();
     let (stop, written) = (AtomicBool::new(false), AtomicUsize::new(0));
     std::thread::scope(|scope| {
         for (number, address) in addresses.iter().cycle().take(CLIENTS_PER_NODE * NODES).enumerate()
         {
             let (stop, written) = (&stop, &written);
-            scope.spawn(move || {
-                let count = write_until_stopped(address, &format!("k{number}"), stop);
-                written.fetch_add(count, Ordering::SeqCst);
-            });
+            let prefix = format!("{}/{number}-", BUCKETS[number / NODES % BUCKETS.len()]);
+            scope.spawn(move || write_until_stopped(address, &prefix, written, stop));
         }
         let _stop_guard = StopGuard(&stop);
         for number in 0..NODES {
+            let target = written.load(Ordering::SeqCst) + PUTS_BETWEEN_STOPS;
+            wait_until("the clients write", || {
+                (written.load(Ordering::SeqCst) > target).then_some(())
+            });
             assert!(cluster.nodes[number].stop().success());
             cluster.nodes[number].start(&[]);
             cluster.wait_ready();
         }
     });
-    assert!(written.load(Ordering::SeqCst) > 0);
 }
 
 /// `/readyz` must fail while the node is still serving, so that load balancers can drain it.

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 use super::backoff::Backoff;
 use super::handshake::{ConnectError, DialledConnection, dial};
-use super::outbound::Outbound;
+use super::outbound::{Outbound, wait_for_close};
 use super::trunk::Trunk;
 use crate::me::Me;
 
@@ -174,23 +174,6 @@ impl Dialer {
         self.outbound.disconnect();
         tracing::debug!(peer = %self.me.name_of(self.peer), lane = ?self.lane, %reason, "connection lost");
         (self.on_event)(LinkEvent::Down(self.peer));
-    }
-}
-
-/// Waits until the peer closes the connection, and returns the reason. The connection is one-way, so
-/// receiving data also ends it.
-async fn wait_for_close(stream: &TcpStream) -> String {
-    loop {
-        if let Err(error) = stream.readable().await {
-            return error.to_string();
-        }
-        let mut byte = [0];
-        match stream.try_read(&mut byte) {
-            Ok(0) => return "closed by the peer".to_owned(),
-            Ok(_) => return "the peer sent data on a one-way connection".to_owned(),
-            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
-            Err(error) => return error.to_string(),
-        }
     }
 }
 

@@ -7,11 +7,13 @@
 //! If the connection breaks, queued frames may or may not have arrived, and are never resent.
 
 use std::io;
+use std::net::Shutdown;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
+use socket2::SockRef;
 use stator_wire::frame::queue::{ChunkProgress, FrameQueue, MAX_UNCHUNKED_LEN, clear};
 use stator_wire::frame::{FrameError, max_message_len};
 use stator_wire::hello::Lane;
@@ -179,6 +181,20 @@ impl Outbound {
         self.connection.lock().take();
     }
 
+    /// Detaches the connection. The future sends the rest of the queue, and waits until the peer has read it.
+    pub(super) fn close(&self) -> impl Future<Output = ()> + use<> {
+        let connection = self.connection.lock().take();
+        async move {
+            let Some(mut connection) = connection else { return };
+            while connection.has_more() && connection.stream.writable().await.is_ok() {
+                connection.write();
+            }
+            if SockRef::from(&*connection.stream).shutdown(Shutdown::Write).is_ok() {
+                wait_for_close(&connection.stream).await;
+            }
+        }
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.connection
             .lock()
@@ -290,6 +306,23 @@ impl Connection {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 Err(error) => self.broken = Some(error),
             }
+        }
+    }
+}
+
+/// Waits until the peer closes the connection, and returns the reason. The connection is one-way, so
+/// receiving data also ends it.
+pub(super) async fn wait_for_close(stream: &TcpStream) -> String {
+    loop {
+        if let Err(error) = stream.readable().await {
+            return error.to_string();
+        }
+        let mut byte = [0];
+        match stream.try_read(&mut byte) {
+            Ok(0) => return "closed by the peer".to_owned(),
+            Ok(_) => return "the peer sent data on a one-way connection".to_owned(),
+            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
+            Err(error) => return error.to_string(),
         }
     }
 }

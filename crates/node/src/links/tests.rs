@@ -179,6 +179,29 @@ async fn slow_peer_fills_queue_without_blocking() {
 }
 
 #[tokio::test]
+async fn closing_waits_until_peer_has_read_the_queue() {
+    run_local(async {
+        let (mut links, mut incoming) = connected_pair().await;
+        let payload = vec![1; MAX_FRAME];
+        links.send(B, |out| out.extend_from_slice(&payload)).expect("nothing is queued");
+        let read_all = async {
+            let frame = incoming.next_frame().await.expect("readable").expect("a frame");
+            assert!(frame == payload);
+            assert!(incoming.next_frame().await.expect("a clean end").is_none());
+        };
+        let mut closing = std::pin::pin!(links.close());
+        tokio::select! {
+            biased;
+            () = &mut closing => panic!("the peer has not closed its end"),
+            () = read_all => {}
+        }
+        drop(incoming);
+        closing.await;
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn small_queue_share_still_admits_largest_message() {
     run_local(async {
         let (mut links, mut incoming) = connected_pair_with_shards(u8::MAX).await;

@@ -10,11 +10,12 @@ use stator_core::membership::effect::{MembershipEffect, MembershipInput, Save, S
 use stator_core::protocol::effect::Input;
 use stator_core::ring::view::View;
 use stator_core::time::{Deadline, Instant};
+use tokio::sync::mpsc;
 
 use super::peers::{Peers, SocketEvent};
 use super::thread::Setup;
 use crate::inbox::Inbox;
-use crate::listener::{Listener, PeerConnection};
+use crate::listener::{LaneConnection, PeerConnection};
 use crate::mail::{AdminCall, Caller, MembershipEvent, ShardEvent};
 use crate::owner::OwnerRecord;
 use crate::store_writer::Job;
@@ -54,15 +55,7 @@ impl Actor {
         }
     }
 
-    pub(super) async fn run(mut self) {
-        let listener = match self.listen() {
-            Ok(listener) => listener,
-            Err(error) => {
-                self.setup.me.failure.fail(format!("can't listen on the peer port: {error}"));
-                return;
-            }
-        };
-        let mut connections = listener.run();
+    pub(super) async fn run(mut self, connections: &mut mpsc::Receiver<PeerConnection>) {
         if let Some(cluster) = self.setup.me.cluster.get() {
             self.setup.shards.start(*cluster);
         }
@@ -90,11 +83,6 @@ impl Actor {
                 self.on_socket_event(event).await;
             }
         }
-    }
-
-    fn listen(&self) -> std::io::Result<Listener> {
-        let listener = tokio::net::TcpListener::from_std(self.setup.listener.try_clone()?)?;
-        Ok(Listener::new(Arc::clone(&self.setup.me), listener))
     }
 
     async fn on_thread_event(&mut self, event: MembershipEvent) {
@@ -139,20 +127,16 @@ impl Actor {
         let introduction = connection.hello.introduction();
         self.setup.pubsub_peers.on_hello(&connection.hello);
         match connection.into_lane() {
-            Ok(crate::listener::LaneConnection::PubSub(stream)) => {
+            Ok(LaneConnection::PubSub(stream)) => {
                 self.setup.pubsub_peers.accept(stream);
             }
-            Ok(crate::listener::LaneConnection::Membership(incoming)) => {
+            Ok(LaneConnection::Membership(incoming)) => {
                 self.peers.spawn_reader(introduction.node, incoming);
             }
-            Ok(crate::listener::LaneConnection::Shard(stream)) => {
+            Ok(LaneConnection::Shard(stream)) => {
                 self.dialled_by.insert(introduction.node);
                 self.check_gate();
-                let mailboxes = self.setup.shards.mailboxes();
-                let count = mailboxes.len().max(1);
-                if let Some(shard) = mailboxes.get(usize::from(stream.lane) % count) {
-                    let _ = shard.events.send(ShardEvent::Accepted(Box::new(stream))).await;
-                }
+                self.setup.shards.accept(stream).await;
             }
             Err(error) => {
                 tracing::debug!(peer = %self.setup.me.name_of(introduction.node), %error, "a connection is closed");

@@ -162,6 +162,13 @@ impl Peers {
     }
 }
 
+impl Drop for Peers {
+    /// Closed connections make the peers avoid a stopping node at once.
+    fn drop(&mut self) {
+        self.readers.values().for_each(AbortHandle::abort);
+    }
+}
+
 async fn read_frames(me: &Me, from: NodeId, mut incoming: Incoming, inbox: &Inbox<SocketEvent>) {
     loop {
         inbox.wait_for_capacity().await;

@@ -356,7 +356,7 @@ impl NodeParts {
         let config = self.membership_config(peer_address);
         let pubsub_peers = Arc::<PubSubPeers>::default();
         let (restored_tx, restored_rx) = std::sync::mpsc::channel();
-        let membership = membership::spawn(membership::Setup {
+        let setup = membership::Setup {
             me: Arc::clone(&me),
             config,
             restored: restored_state(self.identity),
@@ -367,11 +367,10 @@ impl NodeParts {
             writes: writes.clone(),
             gate: gate.clone(),
             counters: Arc::clone(&counters.membership),
-            listener: self.listener,
             pubsub_peers: Arc::clone(&pubsub_peers),
             restored_signal: Some(restored_tx),
-        })
-        .map_err(spawn_error)?;
+        };
+        let membership = membership::spawn(setup, self.listener).map_err(spawn_error)?;
         // Wait for membership to restore its state. Otherwise a restarted member would briefly report that it
         // isn't a member. Dropping the sender is the signal.
         let _ = restored_rx.recv();

@@ -6,6 +6,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use stator_core::admission::MIN_LARGE_BYTES;
 use stator_core::protocol::effect::{Effect, Effects, Input, Ticket, Timer, WarmupId};
 use stator_core::protocol::message::ShardMessage;
 use stator_core::protocol::query::{Query, QueryId, QueryResponse};
-use stator_core::protocol::request::{ClientRequestId, RequestError};
+use stator_core::protocol::request::ClientRequestId;
 use stator_core::protocol::store::{Batch, Warmup};
 use stator_core::shard::{LargeRead, Shard};
 use stator_core::time::{Instant, Now};
@@ -25,6 +26,7 @@ use super::alarm::Alarm;
 use super::deferred::{DeferredReads, is_deferrable};
 use super::headroom::HeadroomGauge;
 use super::reader::{Reader, Readers};
+use super::stop::{drain_timeout, refuse_forwarded};
 use super::thread::Setup;
 use super::timers::Timers;
 use super::traffic::Traffic;
@@ -52,8 +54,6 @@ const CALL_BATCH_SIZE: usize = 8;
 const UNSYNCED_LIMIT: usize = 128 * 1024 * 1024;
 /// How often a shard with deferred reads checks whether its queues have room again.
 const DEFERRED_POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// How long a stopping shard waits for forwarded puts to finish.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a stopping shard checks whether peers have closed their connections.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a stopping shard waits for the disk.
@@ -89,8 +89,7 @@ pub(super) struct CoreLoop {
     pending: VecDeque<Input>,
     /// Whether the shard has ever been able to execute requests with default settings.
     has_served: bool,
-    /// Whether the node is stopping: puts forwarded by peers are refused, so that the peers try other
-    /// replicas.
+    /// Whether the node is stopping. Forwarded requests are then refused, so that peers try other replicas.
     is_draining: bool,
 }
 
@@ -146,12 +145,13 @@ impl CoreLoop {
     /// Runs the loop until the node stops or fails.
     pub(super) async fn run(mut self) {
         let me = Arc::clone(&self.setup.me);
+        let mut stop = self.setup.stop.clone();
         // Wait in a separate task, so that iterations don't have to poll both signals.
         let has_failed = tokio::spawn(async move {
             tokio::select! {
                 biased;
                 _ = me.failure.wait() => true,
-                () = me.shutdown.wait() => false,
+                () = stop.wait() => false,
             }
         });
         tokio::select! {
@@ -159,7 +159,12 @@ impl CoreLoop {
             has_failed = has_failed => if has_failed.unwrap_or(true) { return },
             () = self.run_loop() => {}
         }
-        self.drain().await;
+        let mut deadline = pin!(drain_timeout());
+        let is_drained = tokio::select! {
+            biased;
+            () = self.drain() => true,
+            () = &mut deadline => false,
+        };
         self.readers.stop();
         // This is the last input that makes the core write. Afterwards the shard only waits for pending
         // syncs.
@@ -173,26 +178,43 @@ impl CoreLoop {
             }
         })
         .await;
+        if is_drained {
+            tokio::select! {
+                biased;
+                () = self.links.close() => {}
+                () = deadline => {}
+            }
+        }
     }
 
-    /// Drains requests from peers. Membership has stopped, so peers will send new requests elsewhere. To keep
-    /// requests already sent from ending as indeterminate, active puts are allowed to finish and late
-    /// arrivals are refused.
+    /// Answers every request that peers have sent, so that none ends as indeterminate. Active ones finish, and
+    /// late ones are refused. The shards take each step together, since they use each other's connections.
     async fn drain(&mut self) {
         self.is_draining = true;
-        let _ = timeout(DRAIN_TIMEOUT, async {
-            while self.core.request_count() > 0 {
-                self.wait().await;
-                self.run_once();
-            }
-            self.readers.half_close_all();
-            while self.readers.any_active() {
-                // A closing connection doesn't wake this task, so poll.
-                let _ = timeout(DRAIN_POLL_INTERVAL, self.wait()).await;
-                self.run_once();
-            }
+        self.run_until_all(|shard| shard.core.request_count() == 0).await;
+        self.run_until_all(|shard| {
+            shard.readers.half_close_all();
+            !shard.readers.any_active()
         })
         .await;
+        self.run_until_all(|shard| shard.inbox.is_empty() && shard.receiver.events.is_empty())
+            .await;
+    }
+
+    /// Runs the loop until every shard has met a condition.
+    async fn run_until_all(&mut self, condition: fn(&Self) -> bool) {
+        self.run_once();
+        while !condition(self) {
+            // A closing connection doesn't wake this task, so poll.
+            let _ = timeout(DRAIN_POLL_INTERVAL, self.wait()).await;
+            self.run_once();
+        }
+        let stop = self.setup.stop.clone();
+        tokio::select! {
+            biased;
+            () = stop.wait_for_other_shards() => {}
+            () = self.run_loop() => {}
+        }
     }
 
     async fn run_loop(&mut self) {
@@ -407,10 +429,10 @@ impl CoreLoop {
 
     fn step_one(&mut self, iteration: &mut Iteration, input: Input) {
         if self.is_draining
-            && let Input::Peer { from, message: ShardMessage::ForwardPut { request, .. } } = input
+            && let Input::Peer { from, message } = &input
+            && let Some(refusal) = refuse_forwarded(message)
         {
-            let result = Err(RequestError::Overloaded);
-            return self.send(from, ShardMessage::PutResponse { request, result });
+            return self.send(*from, refusal);
         }
         if let Input::Synced(ticket, _) = input {
             self.unsynced.on_synced(ticket);

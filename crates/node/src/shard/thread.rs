@@ -12,6 +12,7 @@ use tokio::runtime::Handle;
 
 use super::ShardParts;
 use super::core_loop::CoreLoop;
+use super::stop::StopReceiver;
 use crate::config::Engine;
 use crate::disk::DiskGauge;
 use crate::mail::{ShardMailbox, ShardReceiver};
@@ -29,6 +30,7 @@ pub(super) struct Setup {
     pub(super) disk: Option<DiskGauge>,
     pub(super) counters: Arc<Counters>,
     pub(super) shards: Arc<[ShardMailbox]>,
+    pub(super) stop: StopReceiver,
 }
 
 impl Setup {
@@ -37,6 +39,7 @@ impl Setup {
         index: ShardIndex,
         sealer: Sealer,
         shards: Arc<[ShardMailbox]>,
+        stop: StopReceiver,
     ) -> Self {
         let node = &parts.config;
         let config = ShardConfig {
@@ -70,6 +73,7 @@ impl Setup {
             disk,
             counters: Arc::clone(&parts.counters[usize::from(index.0)]),
             shards,
+            stop,
         }
     }
 }
