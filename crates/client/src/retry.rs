@@ -47,6 +47,11 @@ impl RetryBudget {
         tokens.count = (tokens.count + TOKENS_PER_SUCCESS).min(MAX_TOKENS);
     }
 
+    /// Takes a token, unless that would mean waiting for one.
+    pub(crate) fn try_take(&self, now: Instant) -> bool {
+        self.reserve(now, Duration::ZERO, now + Duration::from_nanos(1)).is_some()
+    }
+
     /// Reserves a retry, and returns the delay before it: `backoff`, or longer if the budget is used up.
     /// Returns `None`, at no cost, if the retry wouldn't start before `deadline`.
     pub(crate) fn reserve(

@@ -1,12 +1,14 @@
 //! The client keeps working while nodes pause, die and restart, and reports indeterminate outcomes.
 
+use futures_util::future::join_all;
 use stator_client::{Fetched, Outcome, RingClient, RingOptions};
 
 use super::ring::spawn_http_only_proxy;
 use super::{client, key, long_timeout, name, runtime, value};
 use crate::harness::Cluster;
 
-/// A paused node keeps its connections open but never responds, so only a hedged read can meet the deadline.
+/// A paused node keeps its connections open but never responds, so only a hedged read can meet the deadline. The
+/// bursts exceed the budget for early hedges.
 #[test]
 fn reads_from_paused_replica_are_hedged() {
     let cluster = Cluster::three();
@@ -21,10 +23,14 @@ fn reads_from_paused_replica_are_hedged() {
         // Pause each node in turn, since the client may try any of them first.
         for node in &cluster.nodes {
             node.freeze();
-            let result = client.get(name("7"), &options).await;
+            let results = join_all((0..48).map(|_| client.get(name("7"), &options))).await;
             node.resume();
-            let Ok(Fetched::Object(object)) = result else { panic!("{}: {result:?}", node.name) };
-            assert_eq!(object.value, "7");
+            for result in results {
+                let Ok(Fetched::Object(object)) = result else {
+                    panic!("{}: {result:?}", node.name)
+                };
+                assert_eq!(object.value, "7");
+            }
         }
     });
 }

@@ -3,7 +3,7 @@
 //! ```text
 //! nodes in order   first ── response ────────────> done
 //!                    │ not sent, or refused and safe: the next node, at once
-//!                    │ a slow read:                   the next node as well (a hedge)
+//!                    │ a slow read:                   the next node as well (a hedge), and another after half its time
 //!                    │ a write, sent but unanswered:  indeterminate, no other node is asked
 //!                    └ all nodes tried:               back off, then start over, within the deadline and the budget
 //! ```
@@ -61,6 +61,16 @@ enum Attempt {
     Unknown(ClientError),
 }
 
+/// A read's next chance to ask one more node.
+#[derive(Clone, Copy)]
+enum Hedge {
+    /// After the usual latency, from the hedge budget.
+    Early,
+    /// After half of the remaining time, from the retry budget. Otherwise a hung node would fail all reads of a burst
+    /// that exceeds the hedge budget.
+    Late,
+}
+
 impl Request<'_> {
     /// Retries the request until it succeeds, fails permanently, or has an unknown outcome.
     pub(crate) async fn run(self) -> Result<SourcedResponse, Failure> {
@@ -94,7 +104,7 @@ impl Request<'_> {
         }
     }
 
-    /// Tries the nodes in order, and hedges a slow read on one more node.
+    /// Tries the nodes in order, and hedges a slow read.
     async fn round(&self, unreachable_so_far: bool) -> Result<SourcedResponse, (Failure, Retry)> {
         let started_at = Instant::now();
         let mut candidates = self.nodes.iter().copied();
@@ -102,17 +112,25 @@ impl Request<'_> {
         let mut all_unreachable = unreachable_so_far;
         let mut last_error: Option<(ClientError, Retry)> = None;
         let mut remaining_retries = u32::MAX;
-        let mut may_hedge = self.effect == Effect::Read;
-        let hedge_delay = if may_hedge { self.latencies().start_read() } else { Duration::ZERO };
+        let mut hedge = (self.effect == Effect::Read).then_some(Hedge::Early);
+        let hedge_delay = hedge.map_or(Duration::ZERO, |_| self.latencies().start_read());
         let mut hedge_timer = std::pin::pin!(tokio::time::sleep(hedge_delay));
         attempts.extend(candidates.next().map(|node| self.attempt(node)));
         loop {
             let attempt = tokio::select! {
                 biased;
                 Some(attempt) = attempts.next() => attempt,
-                () = &mut hedge_timer, if may_hedge && !attempts.is_empty() => {
-                    may_hedge = false;
-                    if self.latencies().try_hedge() {
+                () = &mut hedge_timer, if hedge.is_some() && !attempts.is_empty() => {
+                    let now = Instant::now();
+                    let is_allowed = if let Some(Hedge::Early) = hedge.take() {
+                        hedge = Some(Hedge::Late);
+                        let remaining = self.deadline.saturating_duration_since(now);
+                        hedge_timer.as_mut().reset((now + remaining / 2).into());
+                        self.latencies().try_hedge()
+                    } else {
+                        now < self.deadline && self.inner.budget.try_take(now)
+                    };
+                    if is_allowed {
                         attempts.extend(candidates.next().map(|node| self.attempt(node)));
                     }
                     continue;

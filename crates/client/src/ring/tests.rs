@@ -139,7 +139,7 @@ async fn read_fails_over_to_responsive_node() {
             fake.set_handler(move |_| action.clone());
         }
         let client = client(&fakes);
-        // A hedge covers only one hung node. With two, the third might be tried too late.
+        // With two hung nodes, the third would have only half of the timeout.
         fakes[1].set_handler(|request| Action::Respond(Ok(default_response(request))));
         for _ in 0..5 {
             let Ok(Fetched::Object(object)) = client.get(NAME, &request_options()).await else {
