@@ -41,9 +41,7 @@ impl Change {
     /// Drops the edits if they would replace a value in `row`, or an expiry that was set after `since`.
     pub(crate) fn yield_to(&mut self, row: &ObjectState, since: Stamp, wall: WallTime) {
         let is_overtaken = match (&self.edits[..], self.head_stamps) {
-            ([Edit::Clear(None), Edit::Write(..), ..], Some((floor, _))) => {
-                member_value(row, floor).is_some()
-            }
+            ([Edit::Clear(None), _, ..], Some((floor, _))) => member_value(row, floor).is_some(),
             ([Edit::Clear(None), Edit::Write(..), ..], None) => {
                 self.inserted_container().is_none() && has_own_value(row, wall)
             }

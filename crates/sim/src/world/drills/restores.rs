@@ -191,6 +191,18 @@ fn restore_keeps_field_set_meanwhile() {
 }
 
 #[test]
+fn restore_keeps_nested_field_set_meanwhile() {
+    race(
+        |drill, map| drill.update(0, map, in_field(set_field("old")), Expiry::Never),
+        |drill, map| drill.update(1, map, in_field(set_field("new")), Expiry::Never),
+        |drill, map, failed| {
+            let nested = Document::Map([("field".into(), map_of("new"))].into());
+            assert_eq!((read(drill, map, Kind::Map), failed), (Some(nested), 0));
+        },
+    );
+}
+
+#[test]
 fn restore_keeps_increment_made_meanwhile() {
     race(
         |drill, counter| drill.update(0, counter, add(40), Expiry::Never),
