@@ -25,7 +25,9 @@ pub(super) fn run(data: &Path) -> CommandResult {
         line("Nothing is known to be lost, and all data is readable, so nothing was changed.")?;
     } else {
         line("The loss is accepted: start the node.")?;
-        line("If you have a backup, `stator restore TARGET --add-members` then fills the gaps.")?;
+        line(
+            "If you have a backup, `stator restore TARGET --add-members` then fills the gaps. It also brings back what clients have deleted since that backup.",
+        )?;
     }
     Ok(Exit::Success)
 }

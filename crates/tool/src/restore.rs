@@ -16,7 +16,6 @@ use std::fmt;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -235,7 +234,6 @@ async fn restore_objects<P: Progress>(
     let cluster = restore.writer.cluster();
     let packs = PackIndex::for_backup(backup)?;
     let horizon = horizon::find(cluster, backup).await;
-    let backed_up_at = UNIX_EPOCH + backup.started_at().since_epoch();
     let drops: BTreeMap<&Bytes, u64> =
         backup.drops.iter().map(|drops| (&drops.bucket, drops.count)).collect();
     let progress = progress(packs.iter().map(PackIndex::object_count).sum());
@@ -304,7 +302,7 @@ async fn restore_objects<P: Progress>(
                 let object = PackedObject { bucket: bucket.clone(), key: key.clone(), state };
                 let (restore, members) = (Arc::clone(restore), members.remove(&name));
                 let store = async move {
-                    restore.store(object, members.unwrap_or_default(), backed_up_at, horizon).await
+                    restore.store(object, members.unwrap_or_default(), horizon).await
                 };
                 let task = cluster.spawn(store);
                 tasks.push(async move { (task.await, bucket, key) });

@@ -1,7 +1,7 @@
 //! Restores a single object from a backup: keeps, finishes or replaces the one that it finds.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bytes::Bytes;
 use stator_client::{
@@ -127,13 +127,12 @@ impl Restore {
         &self,
         stored: PackedObject,
         members: Vec<(ObjectKey, Bytes)>,
-        backed_up_at: SystemTime,
         horizon: Horizon,
     ) -> Result<RestoreOutcome, RestoreError> {
         let cluster = self.writer.cluster();
         self.writer.watch_drops(&stored.bucket).await?;
         for delay in BUCKET_RETRY_DELAYS {
-            match self.try_store(&stored, members.clone(), backed_up_at, horizon).await {
+            match self.try_store(&stored, members.clone(), horizon).await {
                 Err(RestoreError::Fatal(error)) if may_be_bucket_limit(&error) => {
                     let defaults = BucketSettings::new();
                     let create = || cluster.set_bucket(&stored.bucket, &defaults);
@@ -145,14 +144,13 @@ impl Restore {
                 result => return result,
             }
         }
-        self.try_store(&stored, members, backed_up_at, horizon).await
+        self.try_store(&stored, members, horizon).await
     }
 
     async fn try_store(
         &self,
         stored: &PackedObject,
         members: Vec<(ObjectKey, Bytes)>,
-        backed_up_at: SystemTime,
         horizon: Horizon,
     ) -> Result<RestoreOutcome, RestoreError> {
         let name = ObjectName { bucket: &stored.bucket, key: &stored.key };
@@ -172,18 +170,14 @@ impl Restore {
                 );
             }
         }
-        let saved_members = self.adds_members.then(|| members.clone());
         let object = Object::decode(&stored.state, members, now)?;
         if object.is_deleted {
             return Ok(RestoreOutcome::Deleted);
         }
         let object = self.writer.adapt(&stored.bucket, object.values).await?;
         let Some(first) = object.values.first() else {
+            // A live collection under this key gets no members. It may be a renewed one, but also a new session.
             self.expire_unfinished(name).await?;
-            if let Some(members) = saved_members.filter(|members| !members.is_empty()) {
-                let saved = Object::decode(&stored.state, members, backed_up_at)?.values;
-                return Ok(self.extend_if_renewed(name, &saved, horizon).await?);
-            }
             return Ok(RestoreOutcome::Expired);
         };
         if BucketName::is_strong_name(name.bucket) {
@@ -252,29 +246,6 @@ impl Restore {
         writer.put_all(name, &siblings, None).await?;
         writer.expire(name, values[0].expiry).await?;
         Ok(true)
-    }
-
-    /// Completes a collection whose expiry in the backup has passed. Without a member in common, it is taken for a new one
-    /// under the same key.
-    async fn extend_if_renewed(
-        &self,
-        name: ObjectName<'_>,
-        saved: &[StoredValue],
-        horizon: Horizon,
-    ) -> Result<RestoreOutcome, ClientError> {
-        let existing = self.writer.read(name, None).await?.values;
-        let is_renewed = |saved: &&StoredValue| {
-            existing.iter().filter_map(|old| of_same_kind(old, saved)).any(|(_, old, new)| {
-                let new = into_members(new);
-                into_members(old).keys().any(|name| new.contains_key(name))
-            })
-        };
-        Ok(match saved.iter().find(is_renewed) {
-            Some(saved) if self.extend(name, &existing, saved, horizon).await? => {
-                RestoreOutcome::Stored { bytes: saved.value.len() as u64, newest_only: false }
-            }
-            _ => RestoreOutcome::Expired,
-        })
     }
 
     /// Completes an existing collection. Returns whether it lacked any member of `saved`.
