@@ -440,18 +440,20 @@ pub fn drop_lost_objects(
     batch: &mut Batch,
 ) -> Result<Vec<String>, StoreError> {
     let mut dropped = Vec::new();
+    // A lost row with a long name may be a head or a member. Grouping them keeps it to one scan for each collection.
+    let mut heads: BTreeMap<_, BTreeSet<StoreKey>> = BTreeMap::new();
     for row in store.scan(Keyspace::Meta, &KeyRange::for_prefix(PREFIX), usize::MAX)? {
         let Some((store_key, name)) = recorded_object(&row, store) else { continue };
-        let partition = store_key.token().map(|token| ownership.ring.partition_of(token));
-        let Some(partition) = partition.filter(|partition| ownership.is_sole_owner(*partition))
-        else {
+        let Some(token) = store_key.token() else { continue };
+        let partition = ownership.ring.partition_of(token);
+        if !ownership.is_sole_owner(partition) {
             continue;
-        };
+        }
         let mut description = describe(&store_key, name.as_ref());
         if readable_state(&store_key, store).is_none() {
             batch.delete(Keyspace::Objects, store_key.as_bytes().clone());
             if !name.is_some_and(|name| name.is_member()) {
-                drop_members(store, &store_key, batch)?;
+                heads.entry(token.member_range()).or_default().insert(store_key);
             }
         } else {
             description.push_str(", except for its readable state");
@@ -460,24 +462,27 @@ pub fn drop_lost_objects(
         delete_snapshot(batch, partition);
         dropped.push(description);
     }
+    for ((first, last), heads) in heads {
+        drop_members(store, StoreKey::range(first, last), &heads, batch)?;
+    }
     Ok(dropped)
 }
 
 /// Only a head tells which members were deleted. Without it, the next insertion would bring them all back.
 fn drop_members(
     store: &dyn ReadStore,
-    head: &StoreKey,
+    mut range: KeyRange,
+    heads: &BTreeSet<StoreKey>,
     batch: &mut Batch,
 ) -> Result<(), StoreError> {
-    let Some((first, last)) = head.token().map(Token::member_range) else { return Ok(()) };
-    let mut range = StoreKey::range(first, last);
     loop {
         let (rows, has_more) = scan_page(store, Keyspace::Objects, &range, usize::MAX)?;
         for row in rows {
             range = range.after(&row.key);
             let key = StoreKey::from_bytes(row.key).detached();
             let name = key.name_in(row.value.as_ref().ok());
-            if name.is_some_and(|name| name.is_member() && name.head().store_key() == head) {
+            if name.is_some_and(|name| name.is_member() && heads.contains(name.head().store_key()))
+            {
                 batch.delete(Keyspace::Objects, key.as_bytes().clone());
             }
         }

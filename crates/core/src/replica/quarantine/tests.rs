@@ -58,14 +58,39 @@ fn lost_head_is_dropped_with_its_members_and_lost_member_alone() {
     }
     disk.apply(&mut out);
 
+    let expected = headless.iter().chain([&torn[1]]).map(|key| key.store_key().as_bytes().clone());
+    assert_eq!(dropped_rows(&disk), expected.collect());
+}
+
+#[test]
+fn lost_members_without_names_share_one_scan() {
+    let mut replica = replica(1);
+    let mut disk = Disk::default();
+    let head = object("sets", b"set");
+    mint(&mut replica, &mut disk, &head, "row");
+    let mut batch = Batch::new();
+    for byte in 0..50 {
+        let member = head.member_key(Container::Set, &[byte; StoreKey::MAX_LEN]);
+        mint(&mut replica, &mut disk, &member, "row");
+        disk.damaged.push(member.store_key().as_bytes().clone());
+        mark_quarantined(&mut batch, member.store_key());
+    }
+    disk.write_now(batch);
+    disk.objects_read.set(0);
+
+    assert_eq!(dropped_rows(&disk), disk.damaged.iter().cloned().collect());
+    assert_eq!(disk.objects_read.get(), 51);
+}
+
+/// The rows that a sole owner deletes when it accepts its loss.
+fn dropped_rows(disk: &Disk) -> BTreeSet<Bytes> {
     let ring = single_partition_ring(1, 1);
     let ownership = Ownership { me: NodeId::new(1), ring: &ring, previous: None };
     let mut batch = Batch::new();
-    drop_lost_objects(&disk, ownership, &mut batch).expect("the keys are readable");
+    drop_lost_objects(disk, ownership, &mut batch).expect("the keys are readable");
     let deleted = batch.into_ops().into_iter().filter_map(|op| match op {
         WriteOp::Delete { keyspace: Keyspace::Objects, key } => Some(key),
         _ => None,
     });
-    let expected = headless.iter().chain([&torn[1]]).map(|key| key.store_key().as_bytes().clone());
-    assert_eq!(deleted.collect::<BTreeSet<_>>(), expected.collect());
+    deleted.collect()
 }
