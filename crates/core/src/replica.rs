@@ -74,7 +74,9 @@ pub use merge::{Durability, MergeError};
 pub use quarantine::{drop_lost_objects, mark_quarantined, quarantine_row, quarantine_rows};
 pub use record::{decode_record, encode_record};
 pub(crate) use rounds::MAX_BALLOT_LEAD;
-pub use rounds::{LINEAGE_SPAN, RoundRecord, Rounds, decode_entry, entry_key, may_have_collected};
+pub use rounds::{
+    LINEAGE_SPAN, RoundRecord, Rounds, decode_entry, entry_key, may_have_collected, round_to_record,
+};
 pub(crate) use rows::Rows;
 pub use scrub::{ScrubPage, ScrubProgress};
 pub use streaming::MAX_STREAM_OBJECTS;

@@ -16,7 +16,6 @@ use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminError, AdminRequest, AdminResult};
 use stator_core::object::context::{ContextError, SealedContext};
 use stator_core::object::{BucketName, ObjectKey};
-use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::query::{Query, QueryResponse, QueryResponses};
 use stator_core::protocol::request::Operation;
 use stator_core::protocol::store::Store;
@@ -28,7 +27,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
 
 use crate::backup_pacer::{BackupPacer, PageSource};
-use crate::identity::{HighestRound, LastBackup};
+use crate::identity::LastBackup;
 use crate::key_locks::{KeyGuard, KeyLocks};
 use crate::mail::MembershipMailbox;
 use crate::me::Me;
@@ -88,7 +87,6 @@ pub(crate) struct Shared {
     /// Indexed by shard.
     pub(crate) backup_pacers: Box<[BackupPacer]>,
     pub(crate) last_backup: LastBackup,
-    pub(crate) highest_round: HighestRound,
 }
 
 /// All of a node's counters, grouped by the thread that updates them.
@@ -244,12 +242,6 @@ impl NodeHandle {
 
     /// Sends a query to its shards, and returns the responses that arrive within its timeout.
     pub async fn query(&self, query: Query) -> QueryResponses {
-        if let Query::RaiseRounds(round) = query
-            && let Err(error) = self.record_round(round).await
-        {
-            tracing::warn!(%error, "identity/round can't be written");
-            return QueryResponses::single(None);
-        }
         let Some(route) = query.route() else { return self.query_all_shards(query).await };
         let target = resolve_route(route, self.view().ring.as_deref(), self.shared.me.shards);
         match target {
@@ -413,11 +405,6 @@ impl NodeHandle {
         let shared = Arc::clone(&self.shared);
         let record = move || shared.last_backup.set(shared.me.clock.now().wall);
         tokio::task::spawn_blocking(record).await?
-    }
-
-    async fn record_round(&self, round: CollectRound) -> io::Result<()> {
-        let shared = Arc::clone(&self.shared);
-        tokio::task::spawn_blocking(move || shared.highest_round.raise(round)).await?
     }
 
     pub(crate) fn shared(&self) -> &Shared {

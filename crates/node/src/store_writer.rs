@@ -14,8 +14,10 @@ use parking_lot::{Condvar, Mutex};
 use stator_core::protocol::effect::Ticket;
 use stator_core::protocol::mark::Mark;
 use stator_core::protocol::store::{Batch, Store, StoreError};
+use stator_core::replica::round_to_record;
 
 use crate::failure::Failure;
+use crate::identity::HighestRound;
 use crate::stats::WriterCounters;
 use crate::watchdog::Pulse;
 
@@ -100,6 +102,7 @@ pub(crate) struct Writer {
     pub(crate) store: Arc<dyn Store>,
     /// The store's sync mark, written with each group to detect lost data (safety rule 19).
     pub(crate) mark: Mark,
+    pub(crate) highest_round: HighestRound,
     pub(crate) counters: Arc<WriterCounters>,
     pub(crate) pulse: Arc<Pulse>,
     pub(crate) on_synced: OnSynced,
@@ -136,6 +139,9 @@ impl Writer {
                 Some((_, last_ticket)) => *last_ticket = ticket.max(*last_ticket),
                 None => waiters.push((shard, ticket)),
             }
+        }
+        if let Some(round) = round_to_record(&batches, self.highest_round.get()) {
+            self.pulse.track(|| self.highest_round.raise(round));
         }
         self.mark.advance(&mut batches);
         let (count, started_at) = (batches.len(), Instant::now());

@@ -13,7 +13,7 @@ use super::commits::CommitQueue;
 use crate::collections::Table;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{Effects, Ticket};
-use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore, StoreError};
+use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore, StoreError, WriteOp};
 use crate::time::WallTime;
 use crate::token::Partition;
 
@@ -87,7 +87,7 @@ impl Rounds {
 
     /// Raises a partition's round above every ballot that its sole owner may have lost, so that no strong key
     /// version is issued twice. The round's own record may be lost too. So it also passes the current time, and the
-    /// round that was `recorded` outside the store, which [`Self::raise`] may have exceeded by up to one lead.
+    /// round that was `recorded` outside the store, which [lags by up to one lead](round_to_record).
     pub(super) fn skip_lost(
         &self,
         batch: &mut Batch,
@@ -306,6 +306,19 @@ impl Rounds {
         }
         commits.write(batch, out)
     }
+}
+
+/// The round to record outside the store before `batches` are acknowledged, if they pass the `recorded` one by more than
+/// a lead. That takes a restore, a loss or a move, so ordinary collections cost no second write.
+pub fn round_to_record(batches: &[Batch], recorded: CollectRound) -> Option<CollectRound> {
+    let round_of = |op: &WriteOp| match op {
+        WriteOp::Put { keyspace: Keyspace::Meta, key, value } if key.starts_with(PREFIX) => {
+            decode_entry(key, value.clone()).map(|(_, entry)| entry.round)
+        }
+        _ => None,
+    };
+    let highest = batches.iter().flat_map(Batch::ops).filter_map(round_of).max()?;
+    (highest.0 > recorded.0.saturating_add(MAX_BALLOT_LEAD)).then_some(highest)
 }
 
 /// Whether a partition that is at round `current` may have had a collection since round `earlier`. A loss only

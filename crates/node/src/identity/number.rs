@@ -65,7 +65,7 @@ impl LastBackup {
     }
 }
 
-/// The highest collection round at any start or restore. Fencing tokens continue above it, even if a sole owner has lost
+/// About the highest collection round that the store has had. Fencing tokens continue above it, even if a sole owner has lost
 /// the rounds in its store.
 #[derive(Debug)]
 pub(crate) struct HighestRound(NumberFile);
@@ -79,8 +79,11 @@ impl HighestRound {
         CollectRound(self.0.get())
     }
 
-    pub(crate) fn raise(&self, round: CollectRound) -> io::Result<()> {
-        self.0.update(|old| old.max(round.0))
+    /// The node goes on if this fails, as on a full disk. Its next start tries again.
+    pub(crate) fn raise(&self, round: CollectRound) {
+        if let Err(error) = self.0.update(|old| old.max(round.0)) {
+            tracing::warn!(%error, "identity/round can't be updated");
+        }
     }
 }
 

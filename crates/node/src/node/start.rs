@@ -37,7 +37,7 @@ use crate::error::StartError;
 use crate::failure::Failure;
 use crate::first_release;
 use crate::handle::{InFlight, NodeCounters, NodeHandle, Shared};
-use crate::identity::{DataDir, HighestRound, Identity, LastBackup, spawn_saver};
+use crate::identity::{DataDir, Identity, LastBackup, spawn_saver};
 use crate::key_locks::KeyLocks;
 use crate::mail::{MembershipMailbox, ShardEvent};
 use crate::me::{JoinStatus, Me, SecretMismatch};
@@ -103,30 +103,18 @@ fn try_start(mut config: NodeConfig) -> Result<Node, StartError> {
     let (store, claim) = claim_store(&config.engine, &data_dir, &mut identity)?;
     log_startup(&config, &identity, claim, &data_dir);
     let store_condition = claim.store_condition();
-    let highest_round = record_highest_round(&*store, &identity);
-    NodeParts {
-        config,
-        clock,
-        data_dir,
-        listener,
-        identity,
-        store,
-        store_condition,
-        highest_round,
-        random,
-    }
-    .assemble()
+    record_highest_round(&*store, &identity);
+    NodeParts { config, clock, data_dir, listener, identity, store, store_condition, random }
+        .assemble()
 }
 
-/// A node starts even if this fails, as on a full disk.
-fn record_highest_round(store: &dyn Store, identity: &Identity) -> HighestRound {
-    let highest = identity.highest_round();
+/// Covers the rounds that the store writer hasn't seen, such as those of `declare-restore` or of an earlier release.
+fn record_highest_round(store: &dyn Store, identity: &Identity) {
     let mut rounds = Rounds::default();
-    let loaded = rounds.load(|_| true, store).map_err(io::Error::other);
-    if let Err(error) = loaded.and_then(|()| highest.raise(rounds.highest())) {
-        tracing::warn!(%error, "identity/round can't be updated");
+    match rounds.load(|_| true, store) {
+        Ok(()) => identity.highest_round().raise(rounds.highest()),
+        Err(error) => tracing::warn!(%error, "identity/round can't be updated"),
     }
-    highest
 }
 
 fn validate(config: &NodeConfig) -> Result<(), StartError> {
@@ -313,7 +301,6 @@ struct NodeParts {
     identity: Identity,
     store: Arc<dyn Store>,
     store_condition: StoreCondition,
-    highest_round: HighestRound,
     random: Random,
 }
 
@@ -395,7 +382,6 @@ impl NodeParts {
             top,
             backup_pacers,
             last_backup: LastBackup::load(self.data_dir.identity()),
-            highest_round: self.highest_round,
         });
         let data_dir = self.data_dir;
         let threads =
@@ -454,6 +440,7 @@ impl NodeParts {
             queue: writes.clone(),
             store: Arc::clone(&self.store),
             mark: Mark::first(me.boot),
+            highest_round: self.identity.highest_round(),
             counters: Arc::clone(counters),
             pulse: Arc::clone(&me.watchdog.writer),
             on_synced,

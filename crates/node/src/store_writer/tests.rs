@@ -96,8 +96,17 @@ fn spawn_writer(
     let on_synced: OnSynced =
         Box::new(move |shard, ticket, _| synced_tx.send((shard.0, ticket.0)).expect("open"));
     let (counters, pulse, mark) = Default::default();
-    let writer =
-        Writer { queue: queue.clone(), store: store.clone(), mark, counters, pulse, on_synced };
+    // These tests write no round, so they need no directory.
+    let highest_round = HighestRound::load("/nonexistent".into());
+    let writer = Writer {
+        queue: queue.clone(),
+        store: store.clone(),
+        mark,
+        highest_round,
+        counters,
+        pulse,
+        on_synced,
+    };
     let thread = writer.spawn(failure);
     (thread.expect("a thread"), synced_rx)
 }

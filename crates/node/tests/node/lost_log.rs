@@ -11,6 +11,7 @@ use stator_core::protocol::request::{
     Operation, RequestError, Response, StrongOutcome, StrongRequest,
 };
 use stator_core::quorum::QuorumSettings;
+use stator_core::ring::Weight;
 use stator_core::strong::{Change, Condition, Work, Write};
 use stator_core::time::WallTime;
 use stator_node::{Node, NodeConfig, NodeHandle, StartError, accept_loss};
@@ -155,6 +156,32 @@ async fn version_rises_although_a_restored_round_is_lost() {
     let next_version = write_strong(&node.handle(), Condition::None, "new").await.expect("agreed");
     assert!(next_version > version, "version {next_version} after {version}");
     node.stop().await;
+}
+
+#[tokio::test]
+async fn version_rises_although_a_round_from_a_move_is_lost() {
+    let dirs = [temp_dir(), temp_dir()];
+    let n1 = start_ready(NodeConfig { replicas: 1, ..disk_config("n1", dirs[0].path()) }).await;
+    let ahead_of_the_clock = CollectRound(1 << 52);
+    assert!(n1.handle().query(Query::RaiseRounds(ahead_of_the_clock)).await.is_complete());
+    let engine = disk_config("n2", dirs[1].path()).engine;
+    // With this weight, it gets all partitions.
+    let weight = Weight::new(Weight::MAX).expect("valid");
+    let config = NodeConfig { engine, weight, ..join_config("n2", dirs[1].path(), &n1) };
+    let nodes = [n1, start(config.clone()).await];
+    commit(&nodes, 1).await;
+    let [n1, n2] = nodes;
+    let version = write_strong(&n2.handle(), Condition::None, "late").await.expect("agreed");
+    let peer_listen = n2.peer_address();
+    n2.stop().await;
+    remove_segments_with(dirs[1].path(), "late");
+
+    accept_loss(dirs[1].path()).and_then(|mut loss| loss.drop_objects()).expect("accepted");
+    let n2 = start_ready(NodeConfig { peer_listen, ..config }).await;
+    let next_version = write_strong(&n2.handle(), Condition::None, "new").await.expect("agreed");
+    assert!(next_version > version, "version {next_version} after {version}");
+    n2.stop().await;
+    n1.stop().await;
 }
 
 #[tokio::test]
