@@ -140,9 +140,8 @@ impl Writer {
                 None => waiters.push((shard, ticket)),
             }
         }
-        if let Some(round) = round_to_record(&batches, self.highest_round.get()) {
-            self.pulse.track(|| self.highest_round.raise(round));
-        }
+        let round = round_to_record(&batches, self.highest_round.get());
+        self.pulse.track(|| self.highest_round.raise(round));
         self.mark.advance(&mut batches);
         let (count, started_at) = (batches.len(), Instant::now());
         self.write_with_retry(&batches)?;

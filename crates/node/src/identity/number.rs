@@ -68,21 +68,30 @@ impl LastBackup {
 /// About the highest collection round that the store has had. Fencing tokens continue above it, even if a sole owner has lost
 /// the rounds in its store.
 #[derive(Debug)]
-pub(crate) struct HighestRound(NumberFile);
+pub(crate) struct HighestRound {
+    file: NumberFile,
+    /// A round whose write has failed, as on a full disk.
+    unwritten: Option<CollectRound>,
+}
 
 impl HighestRound {
     pub(crate) fn load(directory: PathBuf) -> Self {
-        Self(NumberFile::load(directory, FileKind::Round))
+        Self { file: NumberFile::load(directory, FileKind::Round), unwritten: None }
     }
 
     pub(crate) fn get(&self) -> CollectRound {
-        CollectRound(self.0.get())
+        CollectRound(self.file.get())
     }
 
-    /// The node goes on if this fails, as on a full disk. Its next start tries again.
-    pub(crate) fn raise(&self, round: CollectRound) {
-        if let Err(error) = self.0.update(|old| old.max(round.0)) {
-            tracing::warn!(%error, "identity/round can't be updated");
+    /// Writes the round, if there is one. After a failure, each later call tries again.
+    pub(crate) fn raise(&mut self, round: Option<CollectRound>) {
+        let unwritten = self.unwritten.take();
+        let Some(round) = round.max(unwritten) else { return };
+        if let Err(error) = self.file.update(|old| old.max(round.0)) {
+            if unwritten.is_none() {
+                tracing::warn!(%error, "identity/round can't be updated");
+            }
+            self.unwritten = Some(round);
         }
     }
 }
@@ -100,5 +109,17 @@ mod tests {
         assert_eq!(load().get(), Some(WallTime::from_millis(7000)));
         std::fs::write(directory.path().join("backup"), "damaged").expect("writable");
         assert_eq!(load().get(), None);
+    }
+
+    #[test]
+    fn round_is_written_once_the_disk_works_again() {
+        let root = tempfile::tempdir().expect("a temporary directory");
+        let directory = root.path().join("missing");
+        let mut highest = HighestRound::load(directory.clone());
+        highest.raise(Some(CollectRound(7)));
+        assert_eq!(highest.get(), CollectRound(0));
+        std::fs::create_dir(&directory).expect("writable");
+        highest.raise(None);
+        assert_eq!(HighestRound::load(directory).get(), CollectRound(7));
     }
 }

@@ -37,7 +37,7 @@ use crate::error::StartError;
 use crate::failure::Failure;
 use crate::first_release;
 use crate::handle::{InFlight, NodeCounters, NodeHandle, Shared};
-use crate::identity::{DataDir, Identity, LastBackup, spawn_saver};
+use crate::identity::{DataDir, HighestRound, Identity, LastBackup, spawn_saver};
 use crate::key_locks::KeyLocks;
 use crate::mail::{MembershipMailbox, ShardEvent};
 use crate::me::{JoinStatus, Me, SecretMismatch};
@@ -103,18 +103,19 @@ fn try_start(mut config: NodeConfig) -> Result<Node, StartError> {
     let (store, claim) = claim_store(&config.engine, &data_dir, &mut identity)?;
     log_startup(&config, &identity, claim, &data_dir);
     let store_condition = claim.store_condition();
-    record_highest_round(&*store, &identity);
     NodeParts { config, clock, data_dir, listener, identity, store, store_condition, random }
         .assemble()
 }
 
 /// Covers the rounds that the store writer hasn't seen, such as those of `declare-restore` or of an earlier release.
-fn record_highest_round(store: &dyn Store, identity: &Identity) {
+fn record_highest_round(store: &dyn Store, identity: &Identity) -> HighestRound {
+    let mut highest = identity.highest_round();
     let mut rounds = Rounds::default();
     match rounds.load(|_| true, store) {
-        Ok(()) => identity.highest_round().raise(rounds.highest()),
+        Ok(()) => highest.raise(Some(rounds.highest())),
         Err(error) => tracing::warn!(%error, "identity/round can't be updated"),
     }
+    highest
 }
 
 fn validate(config: &NodeConfig) -> Result<(), StartError> {
@@ -440,7 +441,7 @@ impl NodeParts {
             queue: writes.clone(),
             store: Arc::clone(&self.store),
             mark: Mark::first(me.boot),
-            highest_round: self.identity.highest_round(),
+            highest_round: record_highest_round(&*self.store, &self.identity),
             counters: Arc::clone(counters),
             pulse: Arc::clone(&me.watchdog.writer),
             on_synced,
