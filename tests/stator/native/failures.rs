@@ -8,7 +8,7 @@ use super::{client, key, long_timeout, name, runtime, value};
 use crate::harness::Cluster;
 
 /// A paused node keeps its connections open but never responds, so only a hedged read can meet the deadline. The
-/// bursts exceed the budget for early hedges.
+/// bursts exceed the budgets for hedges and retries.
 #[test]
 fn reads_from_paused_replica_are_hedged() {
     let cluster = Cluster::three();
@@ -23,7 +23,7 @@ fn reads_from_paused_replica_are_hedged() {
         // Pause each node in turn, since the client may try any of them first.
         for node in &cluster.nodes {
             node.freeze();
-            let results = join_all((0..48).map(|_| client.get(name("7"), &options))).await;
+            let results = join_all((0..900).map(|_| client.get(name("7"), &options))).await;
             node.resume();
             for result in results {
                 let Ok(Fetched::Object(object)) = result else {

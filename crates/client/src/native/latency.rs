@@ -44,6 +44,7 @@ pub(crate) struct Latencies {
 struct NodeLatency {
     seconds: f64,
     updated_at: Instant,
+    responded_at: Option<Instant>,
     in_flight: u32,
 }
 
@@ -91,7 +92,8 @@ impl Latencies {
     pub(crate) fn start(&self, node: NodeId) -> CallGuard<'_> {
         let now = Instant::now();
         let mut nodes = self.nodes.lock();
-        let initial = NodeLatency { seconds: 0.0, updated_at: now, in_flight: 0 };
+        let initial =
+            NodeLatency { seconds: 0.0, updated_at: now, responded_at: None, in_flight: 0 };
         nodes.entry(node).or_insert(initial).in_flight += 1;
         CallGuard { latencies: self, node, started_at: now, outcome: CallOutcome::Cancelled }
     }
@@ -101,6 +103,11 @@ impl Latencies {
         let nodes = self.nodes.lock();
         let Some(latency) = nodes.get(&node) else { return 0.0 };
         latency.decayed(Instant::now()) * f64::from(latency.in_flight + 1)
+    }
+
+    /// Whether `node` has completed no call since `time`.
+    pub(crate) fn is_silent_since(&self, node: NodeId, time: Instant) -> bool {
+        self.nodes.lock().get(&node).is_none_or(|latency| latency.responded_at < Some(time))
     }
 
     /// Forgets nodes that left.
@@ -166,6 +173,9 @@ impl NodeLatency {
     }
 
     fn observe(&mut self, seconds: f64, outcome: CallOutcome, now: Instant) {
+        if outcome == CallOutcome::Completed {
+            self.responded_at = Some(now);
+        }
         let decayed = self.decayed(now);
         let weight = match outcome {
             CallOutcome::NotSent => return,

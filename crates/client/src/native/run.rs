@@ -66,8 +66,8 @@ enum Attempt {
 enum Hedge {
     /// After the usual latency, from the hedge budget.
     Early,
-    /// After half of the remaining time, from the retry budget. Otherwise a hung node would fail all reads of a burst
-    /// that exceeds the hedge budget.
+    /// After half of the remaining time, from the retry budget. It is free if the node has answered no read meanwhile.
+    /// That node is hung rather than busy, and would otherwise fail all reads of a burst that exceeds both budgets.
     Late,
 }
 
@@ -115,7 +115,8 @@ impl Request<'_> {
         let mut hedge = (self.effect == Effect::Read).then_some(Hedge::Early);
         let hedge_delay = hedge.map_or(Duration::ZERO, |_| self.latencies().start_read());
         let mut hedge_timer = std::pin::pin!(tokio::time::sleep(hedge_delay));
-        attempts.extend(candidates.next().map(|node| self.attempt(node)));
+        let mut awaited = candidates.next();
+        attempts.extend(awaited.map(|node| self.attempt(node)));
         loop {
             let attempt = tokio::select! {
                 biased;
@@ -128,7 +129,9 @@ impl Request<'_> {
                         hedge_timer.as_mut().reset((now + remaining / 2).into());
                         self.latencies().try_hedge()
                     } else {
-                        now < self.deadline && self.inner.budget.try_take(now)
+                        let is_hung = awaited
+                            .is_some_and(|node| self.latencies().is_silent_since(node, started_at));
+                        now < self.deadline && (is_hung || self.inner.budget.try_take(now))
                     };
                     if is_allowed {
                         attempts.extend(candidates.next().map(|node| self.attempt(node)));
@@ -180,7 +183,8 @@ impl Request<'_> {
             }
             if attempts.is_empty() && remaining_retries > 0 && Instant::now() < self.deadline {
                 remaining_retries = remaining_retries.saturating_sub(1);
-                attempts.extend(candidates.next().map(|node| self.attempt(node)));
+                awaited = candidates.next();
+                attempts.extend(awaited.map(|node| self.attempt(node)));
             }
         }
         let (error, retry) = last_error.unwrap_or_else(|| {

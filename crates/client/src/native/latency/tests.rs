@@ -4,7 +4,7 @@ const A: NodeId = NodeId::new(1);
 const B: NodeId = NodeId::new(2);
 
 fn latency(seconds: f64) -> NodeLatency {
-    NodeLatency { seconds, updated_at: Instant::now(), in_flight: 0 }
+    NodeLatency { seconds, updated_at: Instant::now(), responded_at: None, in_flight: 0 }
 }
 
 fn approx_eq(node: NodeLatency, seconds: f64) -> bool {
