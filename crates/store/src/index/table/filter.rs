@@ -1,13 +1,13 @@
 //! A Bloom filter over a table's keys (Bloom, 1970).
 //!
-//! Each key sets a few bits, chosen by its hash. If any of them is unset, the key is absent. Ten bits per key
-//! give a false positive rate of about 1%.
+//! Each key sets a few bits, chosen by its hash. If any of them is unset, the key is absent. The false
+//! positive rate is about 0.15%. It adds up over the tables that a lookup passes, of which level 0 alone may have ten.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-const BITS_PER_KEY: u64 = 10;
-/// The optimal probe count is about 0.7 times the bits per key.
+const BITS_PER_KEY: u64 = 14;
+/// Part of the format, unlike the size of a filter.
 const PROBES: u64 = 7;
 
 pub(super) struct Filter {
@@ -41,6 +41,7 @@ impl Filter {
         Self { bits }
     }
 
+    /// Too low for the tables of releases up to 0.3.0, which have ten bits per key.
     pub(super) fn key_count(&self) -> u64 {
         8 * self.bits.len() as u64 / BITS_PER_KEY
     }

@@ -63,7 +63,7 @@ fn filter_has_few_false_positives() {
     let table = table(&SimulatedDisk::new());
     let missing = (0..ENTRIES).map(|number| 2 * number + 1);
     let false_positives = missing.filter(|number| table.filter.may_contain(&key(*number))).count();
-    assert!(false_positives < ENTRIES as usize / 50, "{false_positives} of {ENTRIES}");
+    assert!(false_positives < ENTRIES as usize / 300, "{false_positives} of {ENTRIES}");
 }
 
 #[test]
