@@ -143,7 +143,8 @@ fn increment_after_strip_supersedes_unstripped_copies() {
     node.put(&key, "5", Some(EXPIRY));
     let (original, now) = (node.state(&key), EXPIRY.after(EXPIRY_GRACE));
     node.expire(EXPIRY_GRACE);
-    let mut change = Change { seen: Some(Seen::default()), ..Change::default() };
+    let seen = Some(Seen { state: node.state(&key), ..Seen::default() });
+    let mut change = Change { seen, ..Change::default() };
     change.push(None, &Update::add(Amount::from(1)));
     node.change(&key, change, now);
     node.merge(&key, &original);

@@ -124,8 +124,8 @@ impl<'a, 'm> Editor<'a, 'm> {
     pub(super) fn prepare_head(&mut self) -> Result<(), TypeError> {
         let (head, wall) = (Head::from_state(self.state), self.minter.wall);
         let has_expired = head.has_row_expired(self.state, wall);
-        if has_expired && self.change.seen.is_none() {
-            // This replica may have missed a write that extended the expiry.
+        if has_expired && self.change.seen.as_ref().is_none_or(|seen| seen.state.is_unwritten()) {
+            // No read has confirmed the expiry, and this replica may have missed a renewal.
             return Err(TypeError::Unsure);
         }
         if self.change.is_expiry_only()

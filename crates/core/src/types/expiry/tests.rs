@@ -36,7 +36,8 @@ fn write(mut head: ObjectState, second: u64, is_fallback: bool, change: Change) 
         fallback_time,
         yields_since: None,
     };
-    let change = Change { seen: Some(Seen::default()), ..change };
+    let seen = Some(Seen { state: head.clone(), ..Seen::default() });
+    let change = Change { seen, ..change };
     let mut command = Command { head: Some(change), ..Command::default() };
     command.apply(std::slice::from_mut(&mut head), &mut minter).expect("the change fits the type");
     head

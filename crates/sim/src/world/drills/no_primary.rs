@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use stator_core::object::{Metadata, ObjectKey, Sketch, Value};
+use stator_core::protocol::request::Outcome;
 use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::types::{Document, Head, Kind, Tally, Update};
 use stator_db::{Error, Expiry, Mutation, Preconditions, json};
 
 use super::regions::run_regions;
 use super::{Drill, add, key, run_drill};
+use crate::network::Direction;
 
 const BUCKETS: [&str; 2] = ["default", "redis.0"];
 
@@ -537,4 +539,28 @@ fn update_finds_the_renewal_that_two_returned_primaries_have_missed() {
             assert_eq!(drill.get(nodes[2], name), Ok(addition.expected(2)), "{name}");
         }
     });
+}
+
+#[test]
+fn lone_replica_does_not_clear_a_value_that_was_renewed_without_it() {
+    for (name, addition, ()) in &keys_for(&[()]) {
+        run_drill(3, 1, |drill| {
+            drill.update(1, name, addition.update(drill, 1), Expiry::At(drill.in_seconds(6)));
+            drill.wait(1);
+            // Unlike in `split`, no node notices this cut. Real ones take up to 20 s for a silent one.
+            let until = drill.world.now.after(Duration::from_secs(30));
+            for (from, to) in [(0, 1), (0, 2), (1, 0), (2, 0)] {
+                drill.world.network.cut(drill.world.now, Direction { from, to }, until);
+            }
+            let renewal = Mutation::Renew(Some(drill.in_seconds(3_600)));
+            assert_eq!(drill.write(1, name, renewal), Ok(()));
+            drill.wait(7);
+            let update = Mutation::Update(addition.update(drill, 2), Expiry::Never);
+            let outcome = drill.write(0, name, update).map_err(|error| error.outcome());
+            drill.split(&[0], 30);
+            drill.wait(120);
+            assert_eq!(drill.get(1, name), Ok(addition.expected(1)), "{name}");
+            assert_eq!(outcome, Err(Outcome::Refused), "{name}");
+        });
+    }
 }
