@@ -73,10 +73,10 @@ pub struct ExactDelete {
     pub client: ClientRequestId,
     /// The client's context, if it has sent one.
     pub context: Option<Context>,
-    /// The write that deletes the collection by a floor, if it can't be exact.
+    /// The write if the next read gives no exact delete: a floor, or the command from an earlier read.
     pub fallback: PutRequest,
     /// Replaces the request's read quorum: `One` after too few primaries have responded, and `All` after those that did
-    /// were behind the context.
+    /// may have been behind the context.
     pub r: Option<Level>,
 }
 

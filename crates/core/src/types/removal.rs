@@ -28,6 +28,9 @@ pub struct Removal {
     pub head: Seen,
     pub deletion: Deletion,
     pub members: Vec<(ObjectKey, Change)>,
+    /// Whether the context lists a member that matches no row. Either it has changed since, or only other replicas have it.
+    /// The head can't tell, since a repair may carry it ahead of its rows.
+    pub has_unmatched: bool,
     key_bytes: usize,
     floor: Stamp,
     /// Whether an earlier delete has already removed the head's type.
@@ -59,6 +62,7 @@ impl Removal {
             head: read,
             deletion: Deletion { container, covered, spares_members: false },
             members: Vec::new(),
+            has_unmatched: false,
             key_bytes: 0,
             floor: head.floor,
             is_repeated: head.is_deleted,
@@ -90,17 +94,18 @@ impl Removal {
             return RemovalPlan::Floor;
         }
         let listed = context.and_then(|context| context.members.as_deref());
+        let mut matched = 0;
         for (key, row) in page {
-            let is_spared = listed.is_some_and(|listed| {
-                is_live(key, row, container, floor)
-                    && listed.binary_search(&fingerprint(key, row, floor)).is_err()
-            });
-            if is_spared {
-                removal.deletion.spares_members = true;
-            } else {
-                removal.add_row(key, row);
+            if let Some(listed) = listed.filter(|_| is_live(key, row, container, floor)) {
+                if listed.binary_search(&fingerprint(key, row, floor)).is_err() {
+                    removal.deletion.spares_members = true;
+                    continue;
+                }
+                matched += 1;
             }
+            removal.add_row(key, row);
         }
+        removal.has_unmatched = listed.is_some_and(|listed| matched < listed.len());
         if !removal.fits_one_command() {
             return RemovalPlan::Floor;
         }

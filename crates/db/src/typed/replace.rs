@@ -149,6 +149,11 @@ impl<'a> Replacement<'a> {
         if matches!(plan, RemovalPlan::Behind { .. }) {
             read = self.read(&reader, Some(Level::All)).await?;
             plan = self.plan(&read);
+        } else if matches!(&plan, RemovalPlan::Exact(removal) if removal.has_unmatched)
+            && let Ok(all) = self.read_members(&reader.probe(), Some(Level::All)).await
+        {
+            read = all;
+            plan = self.plan(&read);
         }
         if matches!(plan, RemovalPlan::Behind { is_floor_safe: false }) {
             return Err(TypeError::Unsure.into());

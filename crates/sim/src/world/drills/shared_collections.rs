@@ -6,17 +6,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
-use stator_core::object::ObjectKey;
+use stator_core::object::context::SealedContext;
+use stator_core::object::{Container, Metadata, ObjectKey, Value};
 use stator_core::protocol::request::{ClientResult, Operation, Outcome};
 use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::types::{Document, Kind, Update};
-use stator_db::{Db, Error, Expiry, Mutation, Put, json};
+use stator_db::{Db, Error, Expiry, Mutation, Preconditions, Put, json};
 use stator_redis::database;
 
 use super::failing_node::FailingNode;
 use super::old_input::pipeline;
 use super::regions::run_regions;
 use super::{Drill, SimulatedNode, add, in_field, key, run_drill, run_drill_on};
+use crate::network::Direction;
 use crate::release::Release;
 use crate::rng::Rng;
 use crate::world::connections::Pipeline;
@@ -571,5 +573,82 @@ fn checkout_beyond_a_cut_is_refused_instead_of_removing_an_unread_item() {
         drill.wait(90);
         assert_eq!(delete(drill), Ok(()));
         assert_eq!(drill.get(3, &cart).as_deref(), Ok(r#"["pear"]"#));
+    });
+}
+
+fn put_fig() -> Mutation {
+    let metadata = Metadata { content_type: json::MEDIA_TYPE.into(), ..Metadata::default() };
+    Mutation::Put(Value { bytes: r#"["fig"]"#.into(), metadata }, Expiry::Never)
+}
+
+#[track_caller]
+fn check_out(
+    drill: &mut Drill,
+    node: usize,
+    cart: &ObjectKey,
+    mutation: Mutation,
+    context: Option<SealedContext>,
+) {
+    let cart = cart.clone();
+    let preconditions = Preconditions { context, ..Preconditions::default() };
+    let result = drill.call(node, async move |db| db.write(cart, mutation, preconditions).await);
+    assert_eq!(result.map(drop), Ok(()));
+}
+
+#[test]
+fn checkout_removes_an_item_that_only_one_replica_has() {
+    for (mutation, rest) in [(Mutation::Delete, ""), (put_fig(), r#"["fig"]"#)] {
+        run_regions(&[3, 3], |drill| {
+            let carts = [0, 1, 2].map(|number| key("default", format!("cart {number}")));
+            for cart in &carts {
+                drill.update(0, cart, insert("apple"), Expiry::Never);
+            }
+            drill.wait(2);
+            let until = drill.world.now.after(Duration::from_secs(20));
+            for (from, to) in (0..3).flat_map(|from| [(from, 3), (from, 4)]) {
+                drill.world.cut(Direction { from, to }, until);
+            }
+            for (node, cart) in carts.iter().enumerate() {
+                drill.update(node, cart, insert("pear"), Expiry::Never);
+            }
+            drill.advance(Duration::from_millis(500));
+            let has_pear = |node: usize, cart: &ObjectKey| {
+                drill.stores(node, &cart.member_key(Container::Set, b"pear"))
+            };
+            let cart = carts.iter().find(|cart| has_pear(5, cart)).expect("one pear has arrived");
+            assert!(!has_pear(3, cart) && !has_pear(4, cart));
+            // Read repair gives the other replicas the head, but not the pear.
+            let all = QuorumSettings { r: Some(Level::All), ..QuorumSettings::default() };
+            let read = cart.clone();
+            let read = drill.call(5, async move |db| {
+                db.clone().with_quorum(all).get_row(read.clone()).await?;
+                db.get(&read).await
+            });
+            drill.advance(Duration::from_millis(100));
+            check_out(drill, 3, cart, mutation.clone(), read.expect("it is read").context);
+            drill.wait(90);
+            assert_eq!(drill.get(0, cart).as_deref(), Ok(rest));
+        });
+    }
+}
+
+#[test]
+fn checkout_of_a_changed_cart_needs_no_third_replica() {
+    run_drill(3, 1, |drill| {
+        let cart = key("default", "cart");
+        drill.update(0, &cart, insert("apple"), Expiry::Never);
+        drill.update(0, &cart, insert("pear"), Expiry::Never);
+        let read = cart.clone();
+        let context =
+            drill.call(0, async move |db| db.get(&read).await).expect("it is read").context;
+        drill.update(1, &cart, insert("pear"), Expiry::Never);
+        drill.split(&[2], 60);
+        // At first the third replica is only silent. Later it counts as down.
+        for _ in 0..2 {
+            check_out(drill, 0, &cart, Mutation::Delete, context.clone());
+            check_out(drill, 0, &cart, put_fig(), context.clone());
+            drill.wait(25);
+        }
+        assert_eq!(drill.get(0, &cart).as_deref(), Ok(r#"["fig","pear"]"#));
     });
 }
