@@ -15,6 +15,9 @@ pub enum Level {
 }
 
 impl Level {
+    /// R and W, unless the request or its bucket sets them.
+    pub const DEFAULT: Self = Self::Count(2);
+
     /// The number of responses required when `n` replicas exist.
     const fn to_count(self, n: u8) -> u8 {
         match self {
@@ -225,7 +228,7 @@ impl ReadQuorum {
         requested: &QuorumSettings,
         bucket: &QuorumSettings,
     ) -> Result<Self, ImpossibleQuorum> {
-        let r = count.resolve("r", requested.r, bucket.r, Level::Count(2))?;
+        let r = count.resolve("r", requested.r, bucket.r, Level::DEFAULT)?;
         if r == 0 {
             return Err(ImpossibleQuorum::Zero { name: "r" });
         }
@@ -273,7 +276,7 @@ impl WriteQuorum {
         requested: &QuorumSettings,
         bucket: &QuorumSettings,
     ) -> Result<Self, ImpossibleQuorum> {
-        let w = count.resolve("w", requested.w, bucket.w, Level::Count(2))?;
+        let w = count.resolve("w", requested.w, bucket.w, Level::DEFAULT)?;
         if w == 0 {
             return Err(ImpossibleQuorum::Zero { name: "w" });
         }

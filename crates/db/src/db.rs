@@ -171,6 +171,15 @@ impl<'a> Db<'a> {
         self.clone().with_total_timeout(self.remaining() / PROBE_SHARE)
     }
 
+    /// Returns a handle that reads as many replicas as a write needs, or `None` if this one already does.
+    pub(crate) fn reading_write_quorum(&self, bucket: &BucketName) -> Option<Self> {
+        let defaults = self.node.view().bucket(bucket).mutable.quorum;
+        let r = self.quorum.r.or(defaults.r).unwrap_or(Level::DEFAULT);
+        let w = self.quorum.w.or(defaults.w).unwrap_or(Level::DEFAULT);
+        let quorum = QuorumSettings { r: Some(w), pr: None, ..self.quorum };
+        (r != w).then(|| self.clone().with_quorum(quorum))
+    }
+
     /// Whether the client prefers a response from fewer replicas to an error.
     pub(crate) fn is_sloppy(&self, bucket: &BucketName) -> bool {
         self.uses_fallbacks(bucket) && self.quorum.r.is_none() && self.quorum.pr.is_none()

@@ -576,7 +576,8 @@ async fn read_or_assume_unwritten<'a>(
     let reader = if may_be_blind { db.before_write() } else { db.clone() };
     let (mut head, rows) = match read_rows(&reader, key, container, names).await {
         Err(error) if may_be_blind && error.is_unavailable() => {
-            (GetResponse::unwritten(), Vec::new())
+            let expired = Box::pin(read_if_expired(db, key)).await;
+            (expired.unwrap_or_else(GetResponse::unwritten), Vec::new())
         }
         result => result?,
     };
@@ -589,8 +590,15 @@ async fn read_or_assume_unwritten<'a>(
     Ok((TypedObject::new(db, key, head), rows))
 }
 
+/// A blind update is refused if the value has expired. With `w=1`, for example, a write quorum can still confirm that.
+async fn read_if_expired(db: &Db<'_>, key: &ObjectKey) -> Option<GetResponse> {
+    let reader = db.reading_write_quorum(key.bucket())?.probe();
+    let read = reader.get_row(key.clone()).await.ok()?;
+    read.may_miss_renewal(db.now()).then_some(read)
+}
+
 /// An update deletes an expired value for good, so a quorum's word is not enough. Returns the head if it turns out to be
-/// alive. A primary that doesn't respond can't hold up the update.
+/// alive. If a primary doesn't respond, a write quorum must: with `r=1`, even a failed update would erase a renewed value.
 async fn find_renewal(db: &Db<'_>, key: &ObjectKey) -> Result<Option<GetResponse>, Error> {
     let all = QuorumSettings { r: Some(Level::All), mode: Some(QuorumMode::Strict), ..db.quorum };
     let is_any_silent = db.node.view().suspected.values().any(|state| *state == Suspicion::Doubted);
@@ -599,14 +607,15 @@ async fn find_renewal(db: &Db<'_>, key: &ObjectKey) -> Result<Option<GetResponse
         let timeout = probe.remaining().min(DOUBTFUL_PROBE_TIMEOUT);
         probe = probe.with_total_timeout(timeout);
     }
-    match probe.with_quorum(all).get_rows(key.clone(), Some(MemberQuery::All)).await {
-        Ok(read) if Head::from_state(&read.state).has_row_expired(&read.state, db.now()) => {
-            Ok(None)
+    let read = match probe.with_quorum(all).get_rows(key.clone(), Some(MemberQuery::All)).await {
+        Err(error) if error.is_unavailable() => {
+            let Some(reader) = db.reading_write_quorum(key.bucket()) else { return Ok(None) };
+            reader.before_write().get_row(key.clone()).await?
         }
-        Ok(read) => Ok(Some(GetResponse { members: None, ..read })),
-        Err(error) if error.is_unavailable() => Ok(None),
-        Err(error) => Err(error),
-    }
+        result => result?,
+    };
+    let has_expired = Head::from_state(&read.state).has_row_expired(&read.state, db.now());
+    Ok((!has_expired).then_some(GetResponse { members: None, ..read }))
 }
 
 /// Whether an update can be applied without a read. A removal can't, since it affects only observed members.

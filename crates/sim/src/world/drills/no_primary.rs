@@ -541,11 +541,29 @@ fn update_finds_the_renewal_that_two_returned_primaries_have_missed() {
     });
 }
 
+fn with_levels(r: u8, w: u8) -> QuorumSettings {
+    QuorumSettings { r: Some(Level::Count(r)), w: Some(Level::Count(w)), ..Default::default() }
+}
+
+fn add_with(
+    drill: &mut Drill,
+    quorum: QuorumSettings,
+    name: &ObjectKey,
+    addition: Addition,
+) -> Result<(), Outcome> {
+    let name = name.clone();
+    let update = addition.update(drill, 2);
+    drill.call(0, async move |db| {
+        let result = db.with_quorum(quorum).update(&name, &update, Expiry::Never).await;
+        result.map(drop).map_err(|error| error.outcome())
+    })
+}
+
 #[test]
 fn lone_replica_does_not_clear_a_value_that_was_renewed_without_it() {
-    for (name, addition, ()) in &keys_for(&[()]) {
+    for (name, addition, quorum) in keys_for(&[QuorumSettings::default(), with_levels(1, 3)]) {
         run_drill(3, 1, |drill| {
-            drill.update(1, name, addition.update(drill, 1), Expiry::At(drill.in_seconds(6)));
+            drill.update(1, &name, addition.update(drill, 1), Expiry::At(drill.in_seconds(6)));
             drill.wait(1);
             // Unlike in `split`, no node notices this cut. Real ones take up to 20 s for a silent one.
             let until = drill.world.now.after(Duration::from_secs(30));
@@ -553,14 +571,29 @@ fn lone_replica_does_not_clear_a_value_that_was_renewed_without_it() {
                 drill.world.network.cut(drill.world.now, Direction { from, to }, until);
             }
             let renewal = Mutation::Renew(Some(drill.in_seconds(3_600)));
-            assert_eq!(drill.write(1, name, renewal), Ok(()));
+            assert_eq!(drill.write(1, &name, renewal), Ok(()));
             drill.wait(7);
-            let update = Mutation::Update(addition.update(drill, 2), Expiry::Never);
-            let outcome = drill.write(0, name, update).map_err(|error| error.outcome());
+            let outcome = add_with(drill, quorum, &name, addition);
             drill.split(&[0], 30);
             drill.wait(120);
-            assert_eq!(drill.get(1, name), Ok(addition.expected(1)), "{name}");
+            assert_eq!(drill.get(1, &name), Ok(addition.expected(1)), "{name}");
             assert_eq!(outcome, Err(Outcome::Refused), "{name}");
         });
     }
+}
+
+#[test]
+fn last_replica_restarts_an_expired_value_if_one_is_enough_for_a_write() {
+    let only_w = QuorumSettings { r: None, ..with_levels(1, 1) };
+    run_drill(3, 1, |drill| {
+        let keys = keys_for(&[only_w, with_levels(1, 1)]);
+        for (name, addition, _) in &keys {
+            drill.update(0, name, addition.update(drill, 1), Expiry::At(drill.in_seconds(10)));
+        }
+        drill.kill(&[1, 2]);
+        drill.wait(30);
+        for (name, addition, quorum) in &keys {
+            assert_eq!(add_with(drill, *quorum, name, *addition), Ok(()), "{name}");
+        }
+    });
 }
