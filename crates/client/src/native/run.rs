@@ -66,9 +66,29 @@ enum Attempt {
 enum Hedge {
     /// After the usual latency, from the hedge budget.
     Early,
-    /// After half of the remaining time, from the retry budget. It is free if the node has answered no read meanwhile.
+    /// After half of the time, from the retry budget. It is free if the node has stopped answering reads.
     /// That node is hung rather than busy, and would otherwise fail all reads of a burst that exceeds both budgets.
     Late,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct HedgeTimes {
+    early: Instant,
+    late: Instant,
+    /// A node is hung if it has answered nothing from then on. It may have answered the first reads of a burst.
+    hung_since: Instant,
+}
+
+impl HedgeTimes {
+    /// Reads that waited for a hung node raise the `usual` latency, so that must not postpone the late hedge.
+    fn new(started_at: Instant, usual: Duration, deadline: Instant) -> Self {
+        let half = deadline.saturating_duration_since(started_at) / 2;
+        Self {
+            early: started_at + usual.min(half),
+            late: started_at + half,
+            hung_since: started_at + half / 2,
+        }
+    }
 }
 
 impl Request<'_> {
@@ -114,7 +134,8 @@ impl Request<'_> {
         let mut remaining_retries = u32::MAX;
         let mut hedge = (self.effect == Effect::Read).then_some(Hedge::Early);
         let hedge_delay = hedge.map_or(Duration::ZERO, |_| self.latencies().start_read());
-        let mut hedge_timer = std::pin::pin!(tokio::time::sleep(hedge_delay));
+        let times = HedgeTimes::new(started_at, hedge_delay, self.deadline);
+        let mut hedge_timer = std::pin::pin!(tokio::time::sleep_until(times.early.into()));
         let mut awaited = candidates.next();
         attempts.extend(awaited.map(|node| self.attempt(node)));
         loop {
@@ -125,12 +146,11 @@ impl Request<'_> {
                     let now = Instant::now();
                     let is_allowed = if let Some(Hedge::Early) = hedge.take() {
                         hedge = Some(Hedge::Late);
-                        let remaining = self.deadline.saturating_duration_since(now);
-                        hedge_timer.as_mut().reset((now + remaining / 2).into());
+                        hedge_timer.as_mut().reset(times.late.into());
                         self.latencies().try_hedge()
                     } else {
                         let is_hung = awaited
-                            .is_some_and(|node| self.latencies().is_silent_since(node, started_at));
+                            .is_some_and(|node| self.latencies().is_silent_since(node, times.hung_since));
                         now < self.deadline && (is_hung || self.inner.budget.try_take(now))
                     };
                     if is_allowed {
@@ -247,6 +267,24 @@ impl Request<'_> {
                 let waited = started_at.elapsed();
                 Attempt::Unknown(ClientError::TimedOut { endpoint, waited, outcome })
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn late_hedge_keeps_half_of_the_time_whatever_the_usual_latency() {
+        let start = Instant::now();
+        let at = |millis| start + Duration::from_millis(millis);
+        for (usual, early) in [(20, 20), (900, 900), (1_500, 1_000), (5_000, 1_000)] {
+            let times = HedgeTimes::new(start, Duration::from_millis(usual), at(2_000));
+            assert_eq!(
+                times,
+                HedgeTimes { early: at(early), late: at(1_000), hung_since: at(500) }
+            );
         }
     }
 }
