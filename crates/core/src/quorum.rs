@@ -16,7 +16,7 @@ pub enum Level {
 
 impl Level {
     /// R and W, unless the request or its bucket sets them.
-    pub const DEFAULT: Self = Self::Count(2);
+    const DEFAULT: Self = Self::Count(2);
 
     /// The number of responses required when `n` replicas exist.
     const fn to_count(self, n: u8) -> u8 {

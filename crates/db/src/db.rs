@@ -171,13 +171,16 @@ impl<'a> Db<'a> {
         self.clone().with_total_timeout(self.remaining() / PROBE_SHARE)
     }
 
-    /// Returns a handle that reads as many replicas as a write needs, or `None` if this one already does.
+    /// Returns a handle that reads as many replicas and primaries as a write needs, or `None` if this one already does.
     pub(crate) fn reading_write_quorum(&self, bucket: &BucketName) -> Option<Self> {
-        let defaults = self.node.view().bucket(bucket).mutable.quorum;
-        let r = self.quorum.r.or(defaults.r).unwrap_or(Level::DEFAULT);
-        let w = self.quorum.w.or(defaults.w).unwrap_or(Level::DEFAULT);
-        let quorum = QuorumSettings { r: Some(w), pr: None, ..self.quorum };
-        (r != w).then(|| self.clone().with_quorum(quorum))
+        let properties = self.node.view().bucket(bucket);
+        // The request itself reports an impossible quorum.
+        let read = properties.read_quorum(properties.fixed.n, &self.quorum).ok()?;
+        let write = properties.write_quorum(properties.fixed.n, &self.quorum).ok()?;
+        let r = Some(Level::Count(write.w()));
+        let pr = Some(Level::Count(write.pw()));
+        let differs = read.r() != write.w() || read.pr() < write.pw();
+        differs.then(|| self.clone().with_quorum(QuorumSettings { r, pr, ..self.quorum }))
     }
 
     /// Whether the client prefers a response from fewer replicas to an error.

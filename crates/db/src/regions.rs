@@ -325,7 +325,7 @@ impl Db<'_> {
         reads.confirm().await
     }
 
-    async fn confirm_row(&self, key: ObjectKey, seen: Seen) -> Result<(), RequestError> {
+    pub(crate) async fn confirm_row(&self, key: ObjectKey, seen: Seen) -> Result<(), RequestError> {
         match self.send_confirmation(key.clone(), seen).await {
             Err(RequestError::LaterRound(_)) => {}
             result => return result,

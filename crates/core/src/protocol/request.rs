@@ -382,13 +382,15 @@ impl GetResponse {
     /// Whether the row looks expired, while a primary that was not read may have a renewal. For example, the other two
     /// have just restarted, and their hints are still on the way.
     pub fn may_miss_renewal(&self, now: WallTime) -> bool {
+        self.replicas.primaries < self.replicas.existing && self.has_expired(now)
+    }
+
+    pub fn has_expired(&self, now: WallTime) -> bool {
         let has_passed = |entry: &Entry| matches!(entry.cell, Cell::Expiry(Some(at)) if at <= now);
         // Most rows need no head for this.
         let may_have_expired =
             !self.state.siblings().is_empty() || self.state.entries().iter().any(has_passed);
-        may_have_expired
-            && self.replicas.primaries < self.replicas.existing
-            && Head::from_state(&self.state).has_row_expired(&self.state, now)
+        may_have_expired && Head::from_state(&self.state).has_row_expired(&self.state, now)
     }
 
     /// The response for an object that no replica has.

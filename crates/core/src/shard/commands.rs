@@ -18,12 +18,13 @@ use crate::coordinator::postponed::{MAX_BACKOFF, Postponed, PostponedRequest};
 use crate::coordinator::put::{BatchStart, PendingCommand, Put};
 use crate::coordinator::start::{check_generation, should_forward, start_get};
 use crate::coordinator::{
-    GetOrigin, Machine, PutOrigin, QueueId, ReadFailure, Reader, RequestInfo, Step,
+    GetOrigin, Machine, PutOrigin, QueueId, ReadFailure, Reader, RequestInfo, Step, region_confirms,
 };
 use crate::object::ObjectKey;
 use crate::protocol::request::{GetResponse, RequestError};
 use crate::protocol::snapshot::MemberQuery;
 use crate::step::Env;
+use crate::time::WallTime;
 use crate::types::{Basis, MAX_COMMAND_BYTES, MAX_SMALL_MEMBERS, Seen, TypeError};
 
 /// How much later than another a command's deadline may be, if it is to wait for that one's read. A batch fails at its
@@ -194,9 +195,9 @@ impl Shard {
         env: &mut Env<'_>,
     ) {
         let mut rows = read.take_seen_members().unwrap_or_default().into_iter();
-        // Their writers read rows that are too large for one snapshot, and ask all primaries about an expiry.
+        // Their writers read rows that are too large for one snapshot, and confirm an expiry.
         if rows.len() < commands.iter().map(|pending| pending.command().members.len()).sum()
-            || read.may_miss_renewal(env.now.wall)
+            || self.must_confirm_expiry(&commands[0], &read, env.now.wall)
         {
             for pending in commands {
                 self.fail_command(pending, TypeError::Unsure.into(), env);
@@ -209,6 +210,20 @@ impl Shard {
             command.members.iter_mut().for_each(|(_, change)| change.seen = rows.next());
         }
         self.mint_commands(commands, env);
+    }
+
+    fn must_confirm_expiry(
+        &self,
+        first: &PendingCommand,
+        read: &GetResponse,
+        now: WallTime,
+    ) -> bool {
+        let waits_for_regions = || {
+            let view = &self.shared.view;
+            let properties = view.bucket(first.request.key.bucket());
+            region_confirms(view, &properties, &first.request.quorum) != Ok(1)
+        };
+        read.has_expired(now) && (read.may_miss_renewal(now) || waits_for_regions())
     }
 
     fn go_on_without_read(

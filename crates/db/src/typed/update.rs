@@ -587,6 +587,10 @@ async fn read_or_assume_unwritten<'a>(
     if head.may_miss_renewal(db.now()) {
         head = Box::pin(find_renewal(db, key)).await?.unwrap_or(head);
     }
+    if db.waits_for_regions(key.bucket()) && head.has_expired(db.now()) {
+        // Otherwise an update that fails in a cut-off region would erase a value that the others have renewed.
+        Box::pin(db.before_write().confirm_row(key.clone(), head.seen())).await?;
+    }
     Ok((TypedObject::new(db, key, head), rows))
 }
 
@@ -614,8 +618,7 @@ async fn find_renewal(db: &Db<'_>, key: &ObjectKey) -> Result<Option<GetResponse
         }
         result => result?,
     };
-    let has_expired = Head::from_state(&read.state).has_row_expired(&read.state, db.now());
-    Ok((!has_expired).then_some(GetResponse { members: None, ..read }))
+    Ok((!read.has_expired(db.now())).then_some(GetResponse { members: None, ..read }))
 }
 
 /// Whether an update can be applied without a read. A removal can't, since it affects only observed members.

@@ -8,7 +8,7 @@ use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::types::{Document, Head, Kind, Tally, Update};
 use stator_db::{Error, Expiry, Mutation, Preconditions, json};
 
-use super::regions::run_regions;
+use super::regions::{run_regions, two_regions};
 use super::{Drill, add, key, run_drill};
 use crate::network::Direction;
 
@@ -547,38 +547,79 @@ fn with_levels(r: u8, w: u8) -> QuorumSettings {
 
 fn add_with(
     drill: &mut Drill,
+    node: usize,
     quorum: QuorumSettings,
     name: &ObjectKey,
     addition: Addition,
 ) -> Result<(), Outcome> {
     let name = name.clone();
     let update = addition.update(drill, 2);
-    drill.call(0, async move |db| {
+    drill.call(node, async move |db| {
         let result = db.with_quorum(quorum).update(&name, &update, Expiry::Never).await;
         result.map(drop).map_err(|error| error.outcome())
     })
 }
 
+/// Cuts off `side`, and renews a value at node `other`. After its old expiry, the side's first node tries an update.
+/// Checks that the renewed value survives, and returns the update's outcome.
+fn update_beyond_a_renewal(
+    drill: &mut Drill,
+    side: &[usize],
+    other: usize,
+    (name, addition, quorum): &(ObjectKey, Addition, QuorumSettings),
+) -> Result<(), Outcome> {
+    drill.update(other, name, addition.update(drill, 1), Expiry::At(drill.in_seconds(6)));
+    drill.wait(1);
+    // Unlike in `split`, no node notices this cut. Real ones take up to 20 s for a silent one.
+    let until = drill.world.now.after(Duration::from_secs(30));
+    for beyond in (0..drill.world.nodes.len()).filter(|node| !side.contains(node)) {
+        for (from, to) in side.iter().flat_map(|&node| [(node, beyond), (beyond, node)]) {
+            drill.world.network.cut(drill.world.now, Direction { from, to }, until);
+        }
+    }
+    let renewal = Mutation::Renew(Some(drill.in_seconds(3_600)));
+    assert_eq!(drill.write(other, name, renewal), Ok(()));
+    drill.wait(7);
+    let outcome = add_with(drill, side[0], *quorum, name, *addition);
+    drill.split(side, 30);
+    drill.wait(120);
+    assert_eq!(drill.get(other, name), Ok(addition.expected(1)), "{name}");
+    outcome
+}
+
 #[test]
 fn lone_replica_does_not_clear_a_value_that_was_renewed_without_it() {
-    for (name, addition, quorum) in keys_for(&[QuorumSettings::default(), with_levels(1, 3)]) {
+    for case in keys_for(&[QuorumSettings::default(), with_levels(1, 3)]) {
         run_drill(3, 1, |drill| {
-            drill.update(1, &name, addition.update(drill, 1), Expiry::At(drill.in_seconds(6)));
-            drill.wait(1);
-            // Unlike in `split`, no node notices this cut. Real ones take up to 20 s for a silent one.
-            let until = drill.world.now.after(Duration::from_secs(30));
-            for (from, to) in [(0, 1), (0, 2), (1, 0), (2, 0)] {
-                drill.world.network.cut(drill.world.now, Direction { from, to }, until);
-            }
-            let renewal = Mutation::Renew(Some(drill.in_seconds(3_600)));
-            assert_eq!(drill.write(1, &name, renewal), Ok(()));
-            drill.wait(7);
-            let outcome = add_with(drill, quorum, &name, addition);
-            drill.split(&[0], 30);
-            drill.wait(120);
-            assert_eq!(drill.get(1, &name), Ok(addition.expected(1)), "{name}");
-            assert_eq!(outcome, Err(Outcome::Refused), "{name}");
+            let outcome = update_beyond_a_renewal(drill, &[0], 1, &case);
+            assert_eq!(outcome, Err(Outcome::Refused), "{case:?}");
         });
+    }
+}
+
+#[test]
+fn update_without_its_primaries_does_not_clear_a_renewed_value() {
+    let two_primaries = QuorumSettings { pw: Some(Level::Count(2)), ..Default::default() };
+    for addition in [Addition::Insertion, Addition::Tally] {
+        let case = (key("default", "cart"), addition, two_primaries);
+        run_drill(5, 1, |drill| {
+            let nodes = drill.nodes_for(&case.0);
+            let side = [nodes[0], nodes[3], nodes[4]];
+            let outcome = update_beyond_a_renewal(drill, &side, nodes[1], &case);
+            assert_eq!(outcome, Err(Outcome::Refused), "{case:?}");
+        });
+    }
+}
+
+#[test]
+fn update_without_its_regions_does_not_clear_a_renewed_value() {
+    for addition in [Addition::Insertion, Addition::Tally] {
+        for r in [None, Some(Level::All)] {
+            let case = (key("default", "cart"), addition, QuorumSettings { r, ..two_regions() });
+            run_regions(&[3, 3], |drill| {
+                assert!(update_beyond_a_renewal(drill, &[0, 1, 2], 3, &case).is_err(), "{case:?}");
+            });
+        }
     }
 }
 
@@ -593,7 +634,21 @@ fn last_replica_restarts_an_expired_value_if_one_is_enough_for_a_write() {
         drill.kill(&[1, 2]);
         drill.wait(30);
         for (name, addition, quorum) in &keys {
-            assert_eq!(add_with(drill, *quorum, name, *addition), Ok(()), "{name}");
+            assert_eq!(add_with(drill, 0, *quorum, name, *addition), Ok(()), "{name}");
+        }
+    });
+}
+
+#[test]
+fn update_that_waits_for_two_regions_restarts_an_expired_value() {
+    run_regions(&[3, 3], |drill| {
+        let keys = keys_for(&[two_regions()]);
+        for (name, addition, _) in &keys {
+            drill.update(0, name, addition.update(drill, 1), Expiry::At(drill.in_seconds(3)));
+        }
+        drill.wait(4);
+        for (name, addition, quorum) in &keys {
+            assert_eq!(add_with(drill, 0, *quorum, name, *addition), Ok(()), "{name}");
         }
     });
 }
