@@ -33,17 +33,54 @@ pub struct Context {
     /// Whether the object had typed entries. This lets a replica mark the members as deleted even if it lacks
     /// those entries (safety rule 24, types).
     pub is_typed: bool,
-    /// For a small collection in a bucket with siblings, the members that were read, sorted.
-    pub members: Option<Arc<[MemberFingerprint]>>,
+    /// Only for a small collection in a bucket with siblings.
+    pub members: Option<MemberList>,
+}
+
+/// The members that a read has returned.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemberList {
+    /// The read's collection round. A member's row can vanish only in a later one.
+    pub round: u64,
+    /// Sorted by fingerprint.
+    pub members: Arc<[ListedMember]>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ListedMember {
+    pub fingerprint: MemberFingerprint,
+    /// The leading zeros of the distance between the member's stamp and the context's.
+    recency: u8,
 }
 
 /// Identifies a member together with its value, so that a delete can spare one that has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct MemberFingerprint(pub [u8; Self::LEN]);
+pub struct MemberFingerprint {
+    /// Depends only on the name, so it finds the row after a change too.
+    pub name_hash: u8,
+    pub row_hash: [u8; 5],
+}
 
-impl MemberFingerprint {
-    /// Keeps the largest context at about 2 KiB of text. A proxy may allow only 4 KiB of headers.
-    pub const LEN: usize = 6;
+impl MemberList {
+    pub fn contains(&self, fingerprint: MemberFingerprint) -> bool {
+        self.members.binary_search_by_key(&fingerprint, |member| member.fingerprint).is_ok()
+    }
+}
+
+impl ListedMember {
+    /// Keeps the largest context under 3 KiB of text. A proxy may allow only 4 KiB of headers.
+    const LEN: usize = 7;
+
+    pub const fn new(fingerprint: MemberFingerprint, written_at: Stamp, context: Stamp) -> Self {
+        let age = context.to_bits().saturating_sub(written_at.to_bits());
+        Self { fingerprint, recency: age.leading_zeros() as u8 }
+    }
+
+    /// A lower bound for the member's stamp, at less than twice its distance from the `context`'s.
+    pub fn earliest_stamp(self, context: Stamp) -> Stamp {
+        let max_age = u64::MAX.checked_shr(self.recency.into()).unwrap_or(0);
+        Stamp::from_bits(context.to_bits().saturating_sub(max_age))
+    }
 }
 
 impl Context {

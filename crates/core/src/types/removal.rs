@@ -3,13 +3,11 @@
 //! A floor deletes any number of members in constant time, but also concurrent ones that its writer never saw. So it is
 //! only the fallback: for a large collection, and for a head with several types.
 
-use std::sync::Arc;
-
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::row::Row;
 use super::{Change, Command, Deletion, Edit, Head, MAX_SMALL_MEMBERS, Seen, member_value};
-use crate::object::context::{Context, MemberFingerprint};
+use crate::object::context::{Context, ListedMember, MemberFingerprint, MemberList};
 use crate::object::{Cell, ConflictRule, Container, Entry, ObjectKey, ObjectState};
 use crate::time::{Stamp, WallTime};
 
@@ -93,11 +91,11 @@ impl Removal {
         if !is_small(live_members(page.clone(), container, floor)) {
             return RemovalPlan::Floor;
         }
-        let listed = context.and_then(|context| context.members.as_deref());
+        let listed = context.and_then(|context| context.members.as_ref());
         let mut matched = 0;
-        for (key, row) in page {
+        for (key, row) in page.clone() {
             if let Some(listed) = listed.filter(|_| is_live(key, row, container, floor)) {
-                if listed.binary_search(&fingerprint(key, row, floor)).is_err() {
+                if !listed.contains(fingerprint(key, row, floor)) {
                     removal.deletion.spares_members = true;
                     continue;
                 }
@@ -105,7 +103,11 @@ impl Removal {
             }
             removal.add_row(key, row);
         }
-        removal.has_unmatched = listed.is_some_and(|listed| matched < listed.len());
+        removal.has_unmatched = listed.is_some_and(|listed| matched < listed.members.len());
+        if removal.has_unmatched && context.is_some_and(|context| removal.is_behind(page, context))
+        {
+            return RemovalPlan::Behind { is_floor_safe: false };
+        }
         if !removal.fits_one_command() {
             return RemovalPlan::Floor;
         }
@@ -113,6 +115,28 @@ impl Removal {
             removal.deletion.covered = context.vector.clone();
         }
         RemovalPlan::Exact(Box::new(removal))
+    }
+
+    /// Whether the row of a listed member is missing, or older than it was in the context's read.
+    fn is_behind<'a>(
+        &self,
+        page: impl Iterator<Item = (&'a ObjectKey, &'a ObjectState)>,
+        context: &Context,
+    ) -> bool {
+        // After a round, the member may also have been removed and collected.
+        let Some(listed) = context.members.as_ref().filter(|list| list.round >= self.head.round)
+        else {
+            return false;
+        };
+        let mut newest_by_name = [Stamp::default(); 256];
+        for (key, row) in page {
+            let newest = &mut newest_by_name[usize::from(name_hash(key))];
+            *newest = row.newest_stamp().max(*newest);
+        }
+        listed.members.iter().any(|member| {
+            let newest = newest_by_name[usize::from(member.fingerprint.name_hash)];
+            member.earliest_stamp(context.stamp) > newest.max(self.floor)
+        })
     }
 
     /// Removes a member's row as it was read.
@@ -152,21 +176,25 @@ pub fn last_exact_delete(head: &ObjectState) -> Option<Stamp> {
 }
 
 /// The members for the context of a read, or `None` unless it is a small collection in a bucket with siblings.
-pub fn member_fingerprints<'a>(
+pub fn list_members<'a>(
     row: &ObjectState,
+    round: u64,
     page: impl Iterator<Item = (&'a ObjectKey, &'a ObjectState)> + Clone,
+    context_stamp: Stamp,
     wall: WallTime,
-) -> Option<Arc<[MemberFingerprint]>> {
+) -> Option<MemberList> {
     let head = Head::from_state(row);
     let container = head.container(wall).filter(|_| row.rule() == ConflictRule::Siblings)?;
     let members = live_members(page, container, head.floor);
     if !is_small(members.clone()) {
         return None;
     }
-    let mut fingerprints: Vec<_> =
-        members.map(|(key, row)| fingerprint(key, row, head.floor)).collect();
-    fingerprints.sort_unstable();
-    Some(fingerprints.into())
+    let list = |(key, row): (&ObjectKey, &ObjectState)| {
+        ListedMember::new(fingerprint(key, row, head.floor), row.newest_stamp(), context_stamp)
+    };
+    let mut members: Vec<_> = members.map(list).collect();
+    members.sort_unstable();
+    Some(MemberList { round, members: members.into() })
 }
 
 /// For example, a cart is read in one region and deleted in another, which is cut off and has an older item of its own.
@@ -177,9 +205,9 @@ fn is_floor_safe<'a>(
 ) -> bool {
     let head = Head::from_state(head);
     let Some(container) = head.stored_container() else { return true };
-    let listed = context.members.as_deref().unwrap_or_default();
+    let listed = context.members.as_ref();
     live_members(page, container, head.floor).all(|(key, row)| {
-        listed.binary_search(&fingerprint(key, row, head.floor)).is_ok()
+        listed.is_some_and(|listed| listed.contains(fingerprint(key, row, head.floor)))
             || Row::new(row, Some(head.floor))
                 .live_entries()
                 .all(|entry| entry.since > context.stamp)
@@ -221,6 +249,10 @@ fn fingerprint(key: &ObjectKey, state: &ObjectState, floor: Stamp) -> MemberFing
     }
     hasher.update(&counted_at.to_bits().to_be_bytes());
     hasher.update(&row.sum(row.live_entries()).unwrap_or_default().0.to_be_bytes());
-    let [_, _, bytes @ ..] = hasher.digest().to_be_bytes();
-    MemberFingerprint(bytes)
+    let [_, _, _, row_hash @ ..] = hasher.digest().to_be_bytes();
+    MemberFingerprint { name_hash: name_hash(key), row_hash }
+}
+
+fn name_hash(key: &ObjectKey) -> u8 {
+    xxh3_64(&key.token().get().to_be_bytes()) as u8
 }

@@ -18,7 +18,7 @@ use crate::protocol::observe::Observation;
 use crate::protocol::request::{GetResponse, ReplicaCounts, RequestError};
 use crate::protocol::snapshot::MemberQuery;
 use crate::step::StepContext;
-use crate::types::member_fingerprints;
+use crate::types::list_members;
 
 /// The next action once a quorum has responded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,7 +82,13 @@ impl Get {
             if self.members.as_deref() == Some(&MemberQuery::All)
                 && let Some(page) = response.member_rows()
             {
-                context.members = member_fingerprints(&response.state, page, cx.now.wall);
+                context.members = list_members(
+                    &response.state,
+                    response.round.0,
+                    page,
+                    context.stamp,
+                    cx.now.wall,
+                );
             }
             response.context = Some(cx.sealer.seal(&self.key, context));
         }

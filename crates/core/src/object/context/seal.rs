@@ -4,7 +4,7 @@
 //! sealed  = format (1 byte, 1 or 2) key id (1 byte) payload mac (16 bytes)
 //! payload = stamp: 8 bytes, version vector (as in an object's encoding),
 //!           count, count × (actor: 8 bytes, counter), and a byte 1 for a typed object;
-//!           in format 2 also count, count × a member's fingerprint (6 bytes)
+//!           in format 2 also round, count, count × (a member's fingerprint: 6 bytes, recency: 1 byte)
 //! mac     = BLAKE3 keyed, cut to 16 bytes, over bucket length, bucket, key length, key,
 //!           format, key id and payload
 //! ```
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 
-use super::{Context, ContextError, MemberFingerprint};
+use super::{Context, ContextError, ListedMember, MemberFingerprint, MemberList};
 use crate::identity::{ActorId, ClusterId};
 use crate::object::fields::{Reader, put_number, put_vector};
 use crate::object::{ObjectKey, hash_with_name};
@@ -130,10 +130,15 @@ impl Unsealed {
         if context.is_typed {
             out.put_u8(1);
         }
-        if let Some(members) = &context.members {
+        if let Some(MemberList { round, members }) = &context.members {
             assert!(context.is_typed, "only a collection has members");
+            put_number(&mut out, *round);
             put_number(&mut out, members.len() as u64);
-            members.iter().for_each(|member| out.put_slice(&member.0));
+            for member in members.iter() {
+                out.put_u8(member.fingerprint.name_hash);
+                out.put_slice(&member.fingerprint.row_hash);
+                out.put_u8(member.recency);
+            }
         }
         let mac = mac(context_key, key, &out);
         out.put_slice(mac.as_bytes().split_at(MAC_LEN).0);
@@ -205,15 +210,23 @@ fn parse(format: u8, payload: Bytes) -> Option<Context> {
     let members = match format {
         FORMAT => reader.end().ok().map(|()| None)?,
         FORMAT_WITH_MEMBERS if is_typed => {
-            let count = reader.count(MemberFingerprint::LEN).ok()?;
+            let round = reader.number().ok()?;
+            let count = reader.count(ListedMember::LEN).ok()?;
             let bytes = reader.rest();
             let (members, rest) = bytes.as_chunks();
-            (members.len() == count && rest.is_empty())
-                .then(|| Some(members.iter().copied().map(MemberFingerprint).collect()))?
+            if members.len() != count || !rest.is_empty() {
+                return None;
+            }
+            Some(MemberList { round, members: members.iter().copied().map(parse_member).collect() })
         }
         _ => return None,
     };
     Some(Context { vector, dots, stamp, is_typed, members })
+}
+
+const fn parse_member(bytes: [u8; ListedMember::LEN]) -> ListedMember {
+    let [name_hash, row_hash @ .., recency] = bytes;
+    ListedMember { fingerprint: MemberFingerprint { name_hash, row_hash }, recency }
 }
 
 fn mac(context_key: &ContextKey, key: &ObjectKey, signed: &[u8]) -> blake3::Hash {

@@ -33,6 +33,24 @@ fn context() -> impl Strategy<Value = Context> {
 
 proptest! {
     #[test]
+    fn listed_member_keeps_a_close_lower_bound_of_its_stamp(
+        context in context(), round: u64, name_hash: u8, row_hash: [u8; 5], bits: u64, shift in 0..64_u32,
+    ) {
+        let age = (bits >> shift).min(context.stamp.to_bits());
+        let written_at = Stamp::from_bits(context.stamp.to_bits() - age);
+        let fingerprint = MemberFingerprint { name_hash, row_hash };
+        let member = ListedMember::new(fingerprint, written_at, context.stamp);
+        let earliest = member.earliest_stamp(context.stamp);
+        prop_assert!(earliest <= written_at && written_at.to_bits() - earliest.to_bits() <= age);
+
+        let members = Some(MemberList { round, members: [member].into() });
+        let context = Context { is_typed: true, members, ..context };
+        let key = object("carts", "alice");
+        let sealed = SealedContext::new(sealer("s").seal(&key, context.clone()).to_bytes());
+        prop_assert_eq!(sealer("s").open(&key, &sealed), Ok(context));
+    }
+
+    #[test]
     fn sealed_context_opens_only_for_its_object(context in context()) {
         let sealer = sealer("s");
         let deferred = sealer.seal(&object("carts", "alice"), context.clone());

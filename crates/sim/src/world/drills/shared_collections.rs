@@ -17,7 +17,7 @@ use stator_redis::database;
 use super::failing_node::FailingNode;
 use super::old_input::pipeline;
 use super::regions::run_regions;
-use super::{Drill, SimulatedNode, add, in_field, key, run_drill, run_drill_on};
+use super::{Drill, SimulatedNode, add, durable_object, in_field, key, run_drill, run_drill_on};
 use crate::network::Direction;
 use crate::release::Release;
 use crate::rng::Rng;
@@ -581,53 +581,107 @@ fn put_fig() -> Mutation {
     Mutation::Put(Value { bytes: r#"["fig"]"#.into(), metadata }, Expiry::Never)
 }
 
-#[track_caller]
 fn check_out(
     drill: &mut Drill,
     node: usize,
     cart: &ObjectKey,
     mutation: Mutation,
     context: Option<SealedContext>,
-) {
+) -> Result<(), Outcome> {
     let cart = cart.clone();
     let preconditions = Preconditions { context, ..Preconditions::default() };
     let result = drill.call(node, async move |db| db.write(cart, mutation, preconditions).await);
-    assert_eq!(result.map(drop), Ok(()));
+    result.map(drop).map_err(|error| error.outcome())
+}
+
+/// Each way to check out, with the cart that it leaves.
+fn checkouts() -> [(Mutation, &'static str); 2] {
+    [(Mutation::Delete, ""), (put_fig(), r#"["fig"]"#)]
+}
+
+/// Inserts `item` into a cart with an apple. Of the second region, only node 5 receives that, but all get the cart's head.
+/// Returns the cart and the context of a read at node 5.
+fn read_at_only_holder(
+    drill: &mut Drill,
+    item: &'static str,
+) -> (ObjectKey, Option<SealedContext>) {
+    let carts = [0, 1, 2].map(|number| key("default", format!("cart {number}")));
+    for cart in &carts {
+        drill.update(0, cart, insert("apple"), Expiry::Never);
+    }
+    drill.wait(2);
+    let until = drill.world.now.after(Duration::from_secs(20));
+    for (from, to) in (0..3).flat_map(|from| [(from, 3), (from, 4)]) {
+        drill.world.cut(Direction { from, to }, until);
+    }
+    for (node, cart) in carts.iter().enumerate() {
+        drill.update(node, cart, insert(item), Expiry::Never);
+    }
+    drill.advance(Duration::from_millis(500));
+    let has_item = |node: usize, cart: &ObjectKey| {
+        let row = cart.member_key(Container::Set, item.as_bytes());
+        let stored_at = |node: usize| durable_object(&drill.world.nodes[node].disk, &row);
+        stored_at(node) == stored_at(0)
+    };
+    let cart = carts.iter().find(|cart| has_item(5, cart)).expect("one item has arrived").clone();
+    assert!(!has_item(3, &cart) && !has_item(4, &cart));
+    let all = QuorumSettings { r: Some(Level::All), ..QuorumSettings::default() };
+    let read = cart.clone();
+    let read = drill.call(5, async move |db| {
+        // Read repair carries only the head.
+        db.clone().with_quorum(all).get_row(read.clone()).await?;
+        db.get(&read).await
+    });
+    drill.advance(Duration::from_millis(100));
+    (cart, read.expect("it is read").context)
 }
 
 #[test]
 fn checkout_removes_an_item_that_only_one_replica_has() {
-    for (mutation, rest) in [(Mutation::Delete, ""), (put_fig(), r#"["fig"]"#)] {
+    for (mutation, rest) in checkouts() {
         run_regions(&[3, 3], |drill| {
-            let carts = [0, 1, 2].map(|number| key("default", format!("cart {number}")));
-            for cart in &carts {
-                drill.update(0, cart, insert("apple"), Expiry::Never);
-            }
-            drill.wait(2);
-            let until = drill.world.now.after(Duration::from_secs(20));
-            for (from, to) in (0..3).flat_map(|from| [(from, 3), (from, 4)]) {
-                drill.world.cut(Direction { from, to }, until);
-            }
-            for (node, cart) in carts.iter().enumerate() {
-                drill.update(node, cart, insert("pear"), Expiry::Never);
-            }
-            drill.advance(Duration::from_millis(500));
-            let has_pear = |node: usize, cart: &ObjectKey| {
-                drill.stores(node, &cart.member_key(Container::Set, b"pear"))
-            };
-            let cart = carts.iter().find(|cart| has_pear(5, cart)).expect("one pear has arrived");
-            assert!(!has_pear(3, cart) && !has_pear(4, cart));
-            // Read repair gives the other replicas the head, but not the pear.
-            let all = QuorumSettings { r: Some(Level::All), ..QuorumSettings::default() };
-            let read = cart.clone();
-            let read = drill.call(5, async move |db| {
-                db.clone().with_quorum(all).get_row(read.clone()).await?;
-                db.get(&read).await
-            });
-            drill.advance(Duration::from_millis(100));
-            check_out(drill, 3, cart, mutation.clone(), read.expect("it is read").context);
+            let (cart, context) = read_at_only_holder(drill, "pear");
+            assert_eq!(check_out(drill, 3, &cart, mutation.clone(), context), Ok(()));
             drill.wait(90);
-            assert_eq!(drill.get(0, cart).as_deref(), Ok(rest));
+            assert_eq!(drill.get(0, &cart).as_deref(), Ok(rest));
+        });
+    }
+}
+
+#[test]
+fn checkout_is_refused_until_the_items_that_it_has_read_are_in_reach() {
+    // The others lack the pear's row, and have an older one for the apple.
+    for item in ["pear", "apple"] {
+        for (mutation, rest) in checkouts() {
+            run_regions(&[3, 3], |drill| {
+                let (cart, context) = read_at_only_holder(drill, item);
+                drill.split(&[5], 20);
+                let outcome = check_out(drill, 3, &cart, mutation.clone(), context.clone());
+                assert_eq!(outcome, Err(Outcome::Refused), "{item}");
+                drill.wait(90);
+                assert_eq!(check_out(drill, 3, &cart, mutation.clone(), context), Ok(()));
+                drill.wait(5);
+                assert_eq!(drill.get(0, &cart).as_deref(), Ok(rest));
+            });
+        }
+    }
+}
+
+#[test]
+fn checkout_succeeds_after_an_item_was_removed_and_collected() {
+    for (mutation, rest) in checkouts() {
+        run_drill(3, 1, |drill| {
+            let cart = key("default", "cart");
+            drill.update(0, &cart, insert("apple"), Expiry::Never);
+            drill.update(0, &cart, insert("pear"), Expiry::Never);
+            let read = cart.clone();
+            let read = drill.call(0, async move |db| db.get(&read).await).expect("it is read");
+            let removal = Update::Members([(Bytes::from("pear"), false)].into());
+            drill.update(1, &cart, removal, Expiry::Never);
+            drill.wait(120);
+            assert!(!drill.stores(0, &cart.member_key(Container::Set, b"pear")));
+            assert_eq!(check_out(drill, 0, &cart, mutation.clone(), read.context), Ok(()));
+            assert_eq!(drill.get(0, &cart).as_deref(), Ok(rest));
         });
     }
 }
@@ -645,8 +699,9 @@ fn checkout_of_a_changed_cart_needs_no_third_replica() {
         drill.split(&[2], 60);
         // At first the third replica is only silent. Later it counts as down.
         for _ in 0..2 {
-            check_out(drill, 0, &cart, Mutation::Delete, context.clone());
-            check_out(drill, 0, &cart, put_fig(), context.clone());
+            for (mutation, _) in checkouts() {
+                assert_eq!(check_out(drill, 0, &cart, mutation, context.clone()), Ok(()));
+            }
             drill.wait(25);
         }
         assert_eq!(drill.get(0, &cart).as_deref(), Ok(r#"["fig","pear"]"#));
