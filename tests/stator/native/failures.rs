@@ -1,9 +1,7 @@
 //! The client keeps working while nodes pause, die and restart, and reports indeterminate outcomes.
 
-use std::time::Duration;
-
 use futures_util::future::join_all;
-use stator_client::{Fetched, Outcome, RequestOptions, RingClient, RingOptions};
+use stator_client::{Fetched, Outcome, RingClient, RingOptions};
 
 use super::ring::spawn_http_only_proxy;
 use super::{client, key, long_timeout, name, runtime, value};
@@ -15,8 +13,7 @@ use crate::harness::Cluster;
 fn reads_from_paused_replica_are_hedged() {
     let cluster = Cluster::three();
     let client = client(&cluster.nodes);
-    // Most reads are hedged at half of this, and the other half must outlast a stall of the machine.
-    let options = RequestOptions { timeout: Some(Duration::from_secs(16)), ..long_timeout() };
+    let options = long_timeout();
     runtime().block_on(async {
         for number in 0..60 {
             let key = number.to_string();

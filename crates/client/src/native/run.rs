@@ -3,7 +3,7 @@
 //! ```text
 //! nodes in order   first ── response ────────────> done
 //!                    │ not sent, or refused and safe: the next node, at once
-//!                    │ a slow read:                   the next node as well (a hedge), and another after half its time
+//!                    │ a slow read:                   the next node as well (a hedge), and later another
 //!                    │ a write, sent but unanswered:  indeterminate, no other node is asked
 //!                    └ all nodes tried:               back off, then start over, within the deadline and the budget
 //! ```
@@ -28,6 +28,8 @@ use crate::retry::jitter;
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// The backoff after the first round. It quadruples with each round.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
+/// A read gets its late hedge once it is this much slower than usual, however long its timeout.
+const LATE_HEDGE_MARGIN: Duration = Duration::from_secs(1);
 /// The maximum number of passes over all nodes.
 const MAX_ROUNDS: u32 = 4;
 
@@ -66,7 +68,7 @@ enum Attempt {
 enum Hedge {
     /// After the usual latency, from the hedge budget.
     Early,
-    /// After half of the time, from the retry budget. It is free if the node has stopped answering reads.
+    /// Well after that, from the retry budget. It is free if the node has stopped answering reads.
     /// That node is hung rather than busy, and would otherwise fail all reads of a burst that exceeds both budgets.
     Late,
 }
@@ -80,13 +82,14 @@ struct HedgeTimes {
 }
 
 impl HedgeTimes {
-    /// Reads that waited for a hung node raise the `usual` latency, so that must not postpone the late hedge.
+    /// Reads that waited for a hung node raise the `usual` latency, so half of the time is kept whatever that is.
     fn new(started_at: Instant, usual: Duration, deadline: Instant) -> Self {
         let half = deadline.saturating_duration_since(started_at) / 2;
+        let late = half.min(usual + LATE_HEDGE_MARGIN);
         Self {
-            early: started_at + usual.min(half),
-            late: started_at + half,
-            hung_since: started_at + half / 2,
+            early: started_at + usual.min(late),
+            late: started_at + late,
+            hung_since: started_at + late / 2,
         }
     }
 }
@@ -279,12 +282,16 @@ mod tests {
     fn late_hedge_keeps_half_of_the_time_whatever_the_usual_latency() {
         let start = Instant::now();
         let at = |millis| start + Duration::from_millis(millis);
-        for (usual, early) in [(20, 20), (900, 900), (1_500, 1_000), (5_000, 1_000)] {
-            let times = HedgeTimes::new(start, Duration::from_millis(usual), at(2_000));
-            assert_eq!(
-                times,
-                HedgeTimes { early: at(early), late: at(1_000), hung_since: at(500) }
-            );
+        for (usual, timeout, early, late) in [
+            (20, 2_000, 20, 1_000),
+            (1_500, 2_000, 1_000, 1_000),
+            (20, 10_000, 20, 1_020),
+            (3_000, 10_000, 3_000, 4_000),
+            (7_500, 10_000, 5_000, 5_000),
+        ] {
+            let times = HedgeTimes::new(start, Duration::from_millis(usual), at(timeout));
+            let hung_since = at(late / 2);
+            assert_eq!(times, HedgeTimes { early: at(early), late: at(late), hung_since });
         }
     }
 }
