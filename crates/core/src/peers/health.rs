@@ -380,7 +380,8 @@ impl Peers {
         let delay = |peer| match (self.latency(peer, RequestKind::Read), self.probes.status(peer).1)
         {
             (Some(estimate), round_trip) if estimate.is_fresh(now) => {
-                estimate.hedge_delay_micros(now, round_trip)
+                let max = round_trip + LatencyEstimate::MAX_READ_MICROS;
+                estimate.hedge_delay_micros(now, round_trip).min(max)
             }
             (_, 0) => LatencyEstimate::UNKNOWN_MICROS,
             (_, round_trip) => 2 * round_trip + LatencyEstimate::MIN_MICROS,
@@ -459,6 +460,8 @@ impl LatencyEstimate {
     const UNKNOWN_MICROS: u64 = 50_000;
     /// The minimum hedge delay beyond the round trip. Below this, a second request costs more than waiting.
     const MIN_MICROS: u64 = 5_000;
+    /// The maximum for a read. A single pause of a peer can raise its estimate above the timeout of later reads.
+    const MAX_READ_MICROS: u64 = 500_000;
 
     /// The estimate halves each time this period passes without a sample.
     const HALF_LIFE: Duration = Duration::from_secs(10);
@@ -587,6 +590,16 @@ mod tests {
         };
         assert!((1_250..1_260).contains(&count_hedges(5)));
         assert_eq!([count_hedges(999), count_hedges(1_000)], [1_000, 10_000]);
+    }
+
+    #[test]
+    fn read_is_hedged_in_time_after_a_pause_of_its_peer() {
+        let mut peers = Peers::default();
+        let now = Instant::default();
+        peers.record_latency(now, PEER, RequestKind::Read, Duration::from_millis(1));
+        peers.record_latency(now, PEER, RequestKind::Read, Duration::from_millis(1_900));
+        let at = peers.read_hedge_deadline(now, std::iter::once(PEER));
+        assert_eq!(at.since(now), Duration::from_millis(500));
     }
 
     #[test]
