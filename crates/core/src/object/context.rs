@@ -11,7 +11,7 @@ use std::sync::Arc;
 pub use seal::{ContextKey, SealedContext, Sealer};
 
 use crate::object::{Cell, ConflictRule, ObjectState};
-use crate::time::Stamp;
+use crate::time::{Stamp, WallTime};
 use crate::version::{Dot, VersionVector};
 
 /// The versions that a writer has seen, and that its put replaces.
@@ -49,8 +49,9 @@ pub struct MemberList {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ListedMember {
     pub fingerprint: MemberFingerprint,
-    /// The leading zeros of the distance between the member's stamp and the context's.
-    recency: u8,
+    /// The milliseconds from the member's stamp to the context's, rounded up to a float with a mantissa of three bits.
+    /// The highest value stands for about a year or more.
+    age: u8,
 }
 
 /// Identifies a member together with its value, so that a delete can spare one that has changed.
@@ -71,15 +72,21 @@ impl ListedMember {
     /// Keeps the largest context under 3 KiB of text. A proxy may allow only 4 KiB of headers.
     const LEN: usize = 7;
 
-    pub const fn new(fingerprint: MemberFingerprint, written_at: Stamp, context: Stamp) -> Self {
-        let age = context.to_bits().saturating_sub(written_at.to_bits());
-        Self { fingerprint, recency: age.leading_zeros() as u8 }
+    pub fn new(fingerprint: MemberFingerprint, written_at: Stamp, context: Stamp) -> Self {
+        let biased = context.wall().as_millis().saturating_sub(written_at.wall().as_millis()) + 8;
+        let exponent = u64::from(biased.ilog2() - 3);
+        let mantissa = biased.div_ceil(1 << exponent) - 8;
+        Self { fingerprint, age: u8::try_from(8 * exponent + mantissa).unwrap_or(u8::MAX) }
     }
 
-    /// A lower bound for the member's stamp, at less than twice its distance from the `context`'s.
+    /// A lower bound for the member's stamp, within an eighth of its age.
     pub fn earliest_stamp(self, context: Stamp) -> Stamp {
-        let max_age = u64::MAX.checked_shr(self.recency.into()).unwrap_or(0);
-        Stamp::from_bits(context.to_bits().saturating_sub(max_age))
+        if self.age == u8::MAX {
+            return Stamp::default();
+        }
+        let millis = ((8 + u64::from(self.age % 8)) << (self.age / 8)) - 8;
+        let written_at = context.wall().as_millis().saturating_sub(millis);
+        Stamp::at(WallTime::from_millis(written_at))
     }
 }
 

@@ -3,13 +3,17 @@
 //! A floor deletes any number of members in constant time, but also concurrent ones that its writer never saw. So it is
 //! only the fallback: for a large collection, and for a head with several types.
 
-use xxhash_rust::xxh3::{Xxh3, xxh3_64};
+use std::collections::BTreeSet;
+
+use xxhash_rust::xxh3::Xxh3;
 
 use super::row::Row;
 use super::{Change, Command, Deletion, Edit, Head, MAX_SMALL_MEMBERS, Seen, member_value};
+use crate::identity::ActorId;
 use crate::object::context::{Context, ListedMember, MemberFingerprint, MemberList};
 use crate::object::{Cell, ConflictRule, Container, Entry, ObjectKey, ObjectState};
 use crate::time::{Stamp, WallTime};
+use crate::version::Dot;
 
 /// The longest name in a small collection. A nearly full disk has no room for removals with longer keys.
 const MAX_SMALL_NAME_BYTES: usize = 1024;
@@ -128,15 +132,23 @@ impl Removal {
         else {
             return false;
         };
-        let mut newest_by_name = [Stamp::default(); 256];
+        let mut matched = BTreeSet::new();
+        let mut changed_at = [Stamp::default(); 256];
         for (key, row) in page {
-            let newest = &mut newest_by_name[usize::from(name_hash(key))];
-            *newest = row.newest_stamp().max(*newest);
+            let fingerprint = fingerprint(key, row, self.floor);
+            if listed.contains(fingerprint) {
+                matched.insert(fingerprint);
+            } else {
+                let newest = &mut changed_at[usize::from(fingerprint.name_hash)];
+                *newest = last_write(row).unwrap_or(context.stamp).max(*newest);
+            }
         }
-        listed.members.iter().any(|member| {
-            let newest = newest_by_name[usize::from(member.fingerprint.name_hash)];
-            member.earliest_stamp(context.stamp) > newest.max(self.floor)
-        })
+        listed.members.iter().filter(|member| !matched.contains(&member.fingerprint)).any(
+            |member| {
+                let newest = changed_at[usize::from(member.fingerprint.name_hash)];
+                member.earliest_stamp(context.stamp) > newest.max(self.floor)
+            },
+        )
     }
 
     /// Removes a member's row as it was read.
@@ -214,6 +226,14 @@ fn is_floor_safe<'a>(
     })
 }
 
+/// The stamp of a row's last write, unless that may have left no entry: for example, the removal from a nested set.
+fn last_write(row: &ObjectState) -> Option<Stamp> {
+    let has_entry = |&(actor, counter): &(ActorId, u64)| {
+        row.entries().iter().any(|entry| entry.dot == Dot { actor, counter })
+    };
+    row.vector().entries().iter().all(has_entry).then(|| row.newest_stamp())
+}
+
 fn is_live(key: &ObjectKey, row: &ObjectState, container: Container, floor: Stamp) -> bool {
     key.member().is_some_and(|(own, _)| own == container)
         && Row::new(row, Some(floor)).live_entries().next().is_some()
@@ -238,6 +258,7 @@ fn fingerprint(key: &ObjectKey, state: &ObjectState, floor: Stamp) -> MemberFing
     let row = Row::new(state, Some(floor));
     let mut hasher = Xxh3::new();
     hasher.update(&key.token().get().to_be_bytes());
+    let name_hash = hasher.digest() as u8;
     let mut counted_at = Stamp::default();
     for entry in row.live_entries() {
         if matches!(entry.cell, Cell::Count(_)) {
@@ -250,9 +271,5 @@ fn fingerprint(key: &ObjectKey, state: &ObjectState, floor: Stamp) -> MemberFing
     hasher.update(&counted_at.to_bits().to_be_bytes());
     hasher.update(&row.sum(row.live_entries()).unwrap_or_default().0.to_be_bytes());
     let [_, _, _, row_hash @ ..] = hasher.digest().to_be_bytes();
-    MemberFingerprint { name_hash: name_hash(key), row_hash }
-}
-
-fn name_hash(key: &ObjectKey) -> u8 {
-    xxh3_64(&key.token().get().to_be_bytes()) as u8
+    MemberFingerprint { name_hash, row_hash }
 }

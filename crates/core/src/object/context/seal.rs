@@ -4,7 +4,7 @@
 //! sealed  = format (1 byte, 1 or 2) key id (1 byte) payload mac (16 bytes)
 //! payload = stamp: 8 bytes, version vector (as in an object's encoding),
 //!           count, count × (actor: 8 bytes, counter), and a byte 1 for a typed object;
-//!           in format 2 also round, count, count × (a member's fingerprint: 6 bytes, recency: 1 byte)
+//!           in format 2 also round, count, count × (a member's fingerprint: 6 bytes, age: 1 byte)
 //! mac     = BLAKE3 keyed, cut to 16 bytes, over bucket length, bucket, key length, key,
 //!           format, key id and payload
 //! ```
@@ -137,7 +137,7 @@ impl Unsealed {
             for member in members.iter() {
                 out.put_u8(member.fingerprint.name_hash);
                 out.put_slice(&member.fingerprint.row_hash);
-                out.put_u8(member.recency);
+                out.put_u8(member.age);
             }
         }
         let mac = mac(context_key, key, &out);
@@ -225,8 +225,8 @@ fn parse(format: u8, payload: Bytes) -> Option<Context> {
 }
 
 const fn parse_member(bytes: [u8; ListedMember::LEN]) -> ListedMember {
-    let [name_hash, row_hash @ .., recency] = bytes;
-    ListedMember { fingerprint: MemberFingerprint { name_hash, row_hash }, recency }
+    let [name_hash, row_hash @ .., age] = bytes;
+    ListedMember { fingerprint: MemberFingerprint { name_hash, row_hash }, age }
 }
 
 fn mac(context_key: &ContextKey, key: &ObjectKey, signed: &[u8]) -> blake3::Hash {

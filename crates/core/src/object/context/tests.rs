@@ -41,7 +41,10 @@ proptest! {
         let fingerprint = MemberFingerprint { name_hash, row_hash };
         let member = ListedMember::new(fingerprint, written_at, context.stamp);
         let earliest = member.earliest_stamp(context.stamp);
-        prop_assert!(earliest <= written_at && written_at.to_bits() - earliest.to_bits() <= age);
+        prop_assert!(earliest <= written_at);
+        let millis = |stamp: Stamp| stamp.wall().as_millis();
+        let age = millis(context.stamp) - millis(written_at);
+        prop_assert!(age >= 1 << 34 || millis(written_at) - millis(earliest) <= age / 8 + 1);
 
         let members = Some(MemberList { round, members: [member].into() });
         let context = Context { is_typed: true, members, ..context };

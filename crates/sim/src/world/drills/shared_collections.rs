@@ -625,6 +625,10 @@ fn read_at_only_holder(
     };
     let cart = carts.iter().find(|cart| has_item(5, cart)).expect("one item has arrived").clone();
     assert!(!has_item(3, &cart) && !has_item(4, &cart));
+    // Later items, so many that one probably has the same hash of its name.
+    let others = (0..250).map(|number| (number.to_string().into(), true)).collect();
+    drill.update(3, &cart, Update::Members(others), Expiry::Never);
+    drill.advance(Duration::from_millis(100));
     let all = QuorumSettings { r: Some(Level::All), ..QuorumSettings::default() };
     let read = cart.clone();
     let read = drill.call(5, async move |db| {
@@ -684,6 +688,24 @@ fn checkout_succeeds_after_an_item_was_removed_and_collected() {
             assert_eq!(drill.get(0, &cart).as_deref(), Ok(rest));
         });
     }
+}
+
+#[test]
+fn checkout_succeeds_after_the_newest_element_of_a_nested_set_was_removed() {
+    let tag = |name: &'static str, is_inserted| {
+        in_field(Update::Members([(name.into(), is_inserted)].into()))
+    };
+    run_drill(3, 1, |drill| {
+        let cart = key("default", "cart");
+        drill.update(0, &cart, tag("gift", true), Expiry::Never);
+        drill.wait(1);
+        drill.update(0, &cart, tag("express", true), Expiry::Never);
+        let read = cart.clone();
+        let read = drill.call(0, async move |db| db.get(&read).await).expect("it is read");
+        drill.update(1, &cart, tag("express", false), Expiry::Never);
+        assert_eq!(check_out(drill, 0, &cart, Mutation::Delete, read.context), Ok(()));
+        assert_eq!(drill.get(0, &cart).as_deref(), Ok(r#"{"field":["gift"]}"#));
+    });
 }
 
 #[test]
