@@ -625,7 +625,7 @@ fn read_at_only_holder(
     };
     let cart = carts.iter().find(|cart| has_item(5, cart)).expect("one item has arrived").clone();
     assert!(!has_item(3, &cart) && !has_item(4, &cart));
-    // Later items, so many that one probably has the same hash of its name.
+    // Add enough later items that one is likely to share the name hash of `item`.
     let others = (0..250).map(|number| (number.to_string().into(), true)).collect();
     drill.update(3, &cart, Update::Members(others), Expiry::Never);
     drill.advance(Duration::from_millis(100));
