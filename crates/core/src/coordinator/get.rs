@@ -297,7 +297,11 @@ impl Get {
         }
         if !self.spare.is_empty() {
             // The others are late already.
-            let at = cx.peers.read_hedge_deadline(cx.now.instant, std::iter::once(to));
+            let at = cx.peers.read_hedge_deadline(
+                cx.now.instant,
+                self.info.deadline,
+                std::iter::once(to),
+            );
             cx.set_timer(at, Timer::Hedge(request));
         }
         self.advance(cx)
@@ -320,7 +324,7 @@ impl Get {
         self.spare.first()?;
         // This node has no latency estimate for itself, and would get the long delay of an unknown peer.
         let peers = self.tally.outstanding().filter(|&node| node != cx.view.me);
-        let at = cx.peers.read_hedge_deadline(cx.now.instant, peers);
+        let at = cx.peers.read_hedge_deadline(cx.now.instant, self.info.deadline, peers);
         cx.set_timer(at, Timer::Hedge(self.info.id));
         Some(at)
     }

@@ -375,12 +375,14 @@ impl Peers {
     pub fn read_hedge_deadline(
         &self,
         now: Instant,
+        deadline: Deadline,
         peers: impl Iterator<Item = NodeId>,
     ) -> Instant {
+        let half_of_time = deadline.at().as_micros().saturating_sub(now.as_micros()) / 2;
         let delay = |peer| match (self.latency(peer, RequestKind::Read), self.probes.status(peer).1)
         {
             (Some(estimate), round_trip) if estimate.is_fresh(now) => {
-                let max = round_trip + LatencyEstimate::MAX_READ_MICROS;
+                let max = round_trip + LatencyEstimate::MAX_READ_MICROS.min(half_of_time);
                 estimate.hedge_delay_micros(now, round_trip).min(max)
             }
             (_, 0) => LatencyEstimate::UNKNOWN_MICROS,
@@ -598,8 +600,11 @@ mod tests {
         let now = Instant::default();
         peers.record_latency(now, PEER, RequestKind::Read, Duration::from_millis(1));
         peers.record_latency(now, PEER, RequestKind::Read, Duration::from_millis(1_900));
-        let at = peers.read_hedge_deadline(now, std::iter::once(PEER));
-        assert_eq!(at.since(now), Duration::from_millis(500));
+        for (timeout, delay) in [(10_000, 500), (250, 125)] {
+            let deadline = Deadline::after(now, Duration::from_millis(timeout));
+            let at = peers.read_hedge_deadline(now, deadline, std::iter::once(PEER));
+            assert_eq!(at.since(now), Duration::from_millis(delay));
+        }
     }
 
     #[test]

@@ -66,7 +66,11 @@ impl DigestCheck {
         cx.send(partner, read);
         let mut has_deadline_timer = true;
         if !route.targets.spare.is_empty() {
-            let at = cx.peers.read_hedge_deadline(cx.now.instant, std::iter::once(partner));
+            let at = cx.peers.read_hedge_deadline(
+                cx.now.instant,
+                info.deadline,
+                std::iter::once(partner),
+            );
             cx.set_timer(at, Timer::Hedge(info.id));
             has_deadline_timer = at >= info.deadline.at();
         }

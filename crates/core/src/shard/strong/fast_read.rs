@@ -79,6 +79,7 @@ impl StrongKeys {
         let (request, key, me) = (call.info.id, call.key.clone(), cx.view.me);
         let partition = partition_of(cx.view, &key);
         let (epoch, round) = (cx.view.epoch(partition), cx.replica.rounds.get(partition));
+        let deadline = call.info.deadline;
         let executor = Executor::FastRead(FastRead { targets, state: None, ballot: None });
         self.requests.insert(request, PendingRequest { call, executor });
         let message = |body| ShardMessage::Paxos {
@@ -95,7 +96,7 @@ impl StrongKeys {
             cx.send(state_node, message(strong::PaxosRequest::Read));
         }
         let peers = [state_node, ballot_node].into_iter().filter(|&node| node != me);
-        let at = cx.peers.read_hedge_deadline(cx.now.instant, peers);
+        let at = cx.peers.read_hedge_deadline(cx.now.instant, deadline, peers);
         cx.peers.on_read();
         cx.set_timer(at, Timer::Retry(request));
         if state_node == me {
