@@ -128,6 +128,7 @@ impl Cluster {
                         round: crate::protocol::collect::CollectRound(0),
                         generation: None,
                         members: None,
+                        member_sources: Vec::new(),
                     }))),
                 };
                 reader.on_response(now, tag, response);

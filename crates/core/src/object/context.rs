@@ -10,8 +10,9 @@ use std::sync::Arc;
 
 pub use seal::{ContextKey, SealedContext, Sealer};
 
+use crate::identity::NodeId;
 use crate::object::{Cell, ConflictRule, ObjectState};
-use crate::time::{Stamp, WallTime};
+use crate::time::Stamp;
 use crate::version::{Dot, VersionVector};
 
 /// The versions that a writer has seen, and that its put replaces.
@@ -40,54 +41,31 @@ pub struct Context {
 /// The members that a read has returned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberList {
-    /// The read's collection round. A member's row can vanish only in a later one.
-    pub round: u64,
-    /// Sorted by fingerprint.
-    pub members: Arc<[ListedMember]>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ListedMember {
-    pub fingerprint: MemberFingerprint,
-    /// The milliseconds from the member's stamp to the context's, rounded up to a float with a mantissa of three bits.
-    /// The highest value stands for about a year or more.
-    age: u8,
+    /// No write that the read has seen has a higher stamp.
+    pub newest: Stamp,
+    /// The replicas that the members came from.
+    pub sources: Arc<[NodeId]>,
+    /// Sorted.
+    pub members: Arc<[MemberFingerprint]>,
 }
 
 /// Identifies a member together with its value, so that a delete can spare one that has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MemberFingerprint {
     /// Depends only on the name, so it finds the row after a change too.
-    pub name_hash: u8,
+    pub name_hash: [u8; 3],
     pub row_hash: [u8; 5],
 }
 
 impl MemberList {
     pub fn contains(&self, fingerprint: MemberFingerprint) -> bool {
-        self.members.binary_search_by_key(&fingerprint, |member| member.fingerprint).is_ok()
+        self.members.binary_search(&fingerprint).is_ok()
     }
 }
 
-impl ListedMember {
+impl MemberFingerprint {
     /// Keeps the largest context under 3 KiB of text. A proxy may allow only 4 KiB of headers.
-    const LEN: usize = 7;
-
-    pub fn new(fingerprint: MemberFingerprint, written_at: Stamp, context: Stamp) -> Self {
-        let biased = context.wall().as_millis().saturating_sub(written_at.wall().as_millis()) + 8;
-        let exponent = u64::from(biased.ilog2() - 3);
-        let mantissa = biased.div_ceil(1 << exponent) - 8;
-        Self { fingerprint, age: u8::try_from(8 * exponent + mantissa).unwrap_or(u8::MAX) }
-    }
-
-    /// A lower bound for the member's stamp, within an eighth of its age.
-    pub fn earliest_stamp(self, context: Stamp) -> Stamp {
-        if self.age == u8::MAX {
-            return Stamp::default();
-        }
-        let millis = ((8 + u64::from(self.age % 8)) << (self.age / 8)) - 8;
-        let written_at = context.wall().as_millis().saturating_sub(millis);
-        Stamp::at(WallTime::from_millis(written_at))
-    }
+    const LEN: usize = 8;
 }
 
 impl Context {

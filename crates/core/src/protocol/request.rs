@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::access::Denied;
+use crate::identity::NodeId;
 use crate::lifecycle::InactiveReason;
 use crate::object::context::{ContextError, SealedContext};
 use crate::object::{
@@ -376,6 +377,8 @@ pub struct GetResponse {
     /// The member rows that the request asked for. `None` if they don't fit into one snapshot, or if too few
     /// primaries have responded.
     pub members: Option<Vec<ListEntry>>,
+    /// The replicas that the rows came from, if all members were read.
+    pub member_sources: Vec<NodeId>,
 }
 
 impl GetResponse {
@@ -403,6 +406,7 @@ impl GetResponse {
             round: CollectRound::default(),
             generation: None,
             members: None,
+            member_sources: Vec::new(),
         }
     }
 

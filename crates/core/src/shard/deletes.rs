@@ -128,11 +128,14 @@ impl Shard {
         let has_time = read_deadline(&delete).remaining(env.now.instant) > MAX_BACKOFF;
         let plan = match result {
             Ok(read) => read.member_rows().map_or(RemovalPlan::Floor, |page| {
-                Removal::plan(read.seen(), page, delete.context.as_ref(), env.now.wall)
+                Removal::plan(
+                    read.seen(),
+                    page,
+                    &read.member_sources,
+                    delete.context.as_ref(),
+                    env.now.wall,
+                )
             }),
-            Err(_) if matches!(delete.fallback.value, NewValue::Command(_)) => {
-                return self.write_delete(&delete.info, delete.client, delete.fallback, env);
-            }
             Err(ReadFailure { error, is_transient: true }) if has_time => {
                 let ExactDelete { info, client, context, fallback: put, .. } = *delete;
                 let operation = match context {
@@ -157,12 +160,7 @@ impl Shard {
         };
         let put = match plan {
             RemovalPlan::Exact(removal) => {
-                let asks_all = removal.has_unmatched && delete.r.is_none();
                 delete.fallback.value = NewValue::Command(Box::new(removal.into_command()));
-                if asks_all {
-                    delete.r = Some(Level::All);
-                    return self.read_members(delete, env);
-                }
                 delete.fallback
             }
             RemovalPlan::Behind { .. } if delete.r != Some(Level::All) => {

@@ -9,11 +9,10 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::row::Row;
 use super::{Change, Command, Deletion, Edit, Head, MAX_SMALL_MEMBERS, Seen, member_value};
-use crate::identity::ActorId;
-use crate::object::context::{Context, ListedMember, MemberFingerprint, MemberList};
+use crate::identity::NodeId;
+use crate::object::context::{Context, MemberFingerprint, MemberList};
 use crate::object::{Cell, ConflictRule, Container, Entry, ObjectKey, ObjectState};
 use crate::time::{Stamp, WallTime};
-use crate::version::Dot;
 
 /// The longest name in a small collection. A nearly full disk has no room for removals with longer keys.
 const MAX_SMALL_NAME_BYTES: usize = 1024;
@@ -30,9 +29,6 @@ pub struct Removal {
     pub head: Seen,
     pub deletion: Deletion,
     pub members: Vec<(ObjectKey, Change)>,
-    /// Whether the context lists a member that matches no row. Either it has changed since, or only other replicas have it.
-    /// The head can't tell, since a repair may carry it ahead of its rows.
-    pub has_unmatched: bool,
     key_bytes: usize,
     floor: Stamp,
     /// Whether an earlier delete has already removed the head's type.
@@ -42,7 +38,7 @@ pub struct Removal {
 #[derive(Debug)]
 pub enum RemovalPlan {
     Exact(Box<Removal>),
-    /// The context has seen writes that the read has missed. Its fingerprints can't remove those.
+    /// The context may have seen writes that the read has missed. Its fingerprints can't remove those.
     Behind {
         /// Whether the context's floor would spare all members that it doesn't list.
         is_floor_safe: bool,
@@ -64,18 +60,18 @@ impl Removal {
             head: read,
             deletion: Deletion { container, covered, spares_members: false },
             members: Vec::new(),
-            has_unmatched: false,
             key_bytes: 0,
             floor: head.floor,
             is_repeated: head.is_deleted,
         })
     }
 
-    /// Plans the delete of a collection whose member rows are all in `page`. With a context, it spares the members that
-    /// have changed since.
+    /// Plans the delete of a collection whose member rows are all in `page`, as read from the replicas in `sources`.
+    /// With a context, it spares the members that have changed since.
     pub fn plan<'a>(
         head: Seen,
         page: impl Iterator<Item = (&'a ObjectKey, &'a ObjectState)> + Clone,
+        sources: &[NodeId],
         context: Option<&Context>,
         wall: WallTime,
     ) -> RemovalPlan {
@@ -96,21 +92,19 @@ impl Removal {
             return RemovalPlan::Floor;
         }
         let listed = context.and_then(|context| context.members.as_ref());
-        let mut matched = 0;
-        for (key, row) in page.clone() {
-            if let Some(listed) = listed.filter(|_| is_live(key, row, container, floor)) {
-                if !listed.contains(fingerprint(key, row, floor)) {
-                    removal.deletion.spares_members = true;
-                    continue;
-                }
-                matched += 1;
-            }
-            removal.add_row(key, row);
-        }
-        removal.has_unmatched = listed.is_some_and(|listed| matched < listed.members.len());
-        if removal.has_unmatched && context.is_some_and(|context| removal.is_behind(page, context))
-        {
+        if listed.is_some_and(|listed| may_be_behind(page.clone(), sources, floor, listed)) {
             return RemovalPlan::Behind { is_floor_safe: false };
+        }
+        for (key, row) in page {
+            let has_changed = listed.is_some_and(|listed| {
+                is_live(key, row, container, floor)
+                    && !listed.contains(fingerprint(key, row, floor))
+            });
+            if has_changed {
+                removal.deletion.spares_members = true;
+            } else {
+                removal.add_row(key, row);
+            }
         }
         if !removal.fits_one_command() {
             return RemovalPlan::Floor;
@@ -119,36 +113,6 @@ impl Removal {
             removal.deletion.covered = context.vector.clone();
         }
         RemovalPlan::Exact(Box::new(removal))
-    }
-
-    /// Whether the row of a listed member is missing, or older than it was in the context's read.
-    fn is_behind<'a>(
-        &self,
-        page: impl Iterator<Item = (&'a ObjectKey, &'a ObjectState)>,
-        context: &Context,
-    ) -> bool {
-        // After a round, the member may also have been removed and collected.
-        let Some(listed) = context.members.as_ref().filter(|list| list.round >= self.head.round)
-        else {
-            return false;
-        };
-        let mut matched = BTreeSet::new();
-        let mut changed_at = [Stamp::default(); 256];
-        for (key, row) in page {
-            let fingerprint = fingerprint(key, row, self.floor);
-            if listed.contains(fingerprint) {
-                matched.insert(fingerprint);
-            } else {
-                let newest = &mut changed_at[usize::from(fingerprint.name_hash)];
-                *newest = last_write(row).unwrap_or(context.stamp).max(*newest);
-            }
-        }
-        listed.members.iter().filter(|member| !matched.contains(&member.fingerprint)).any(
-            |member| {
-                let newest = changed_at[usize::from(member.fingerprint.name_hash)];
-                member.earliest_stamp(context.stamp) > newest.max(self.floor)
-            },
-        )
     }
 
     /// Removes a member's row as it was read.
@@ -190,8 +154,8 @@ pub fn last_exact_delete(head: &ObjectState) -> Option<Stamp> {
 /// The members for the context of a read, or `None` unless it is a small collection in a bucket with siblings.
 pub fn list_members<'a>(
     row: &ObjectState,
-    round: u64,
     page: impl Iterator<Item = (&'a ObjectKey, &'a ObjectState)> + Clone,
+    sources: &[NodeId],
     context_stamp: Stamp,
     wall: WallTime,
 ) -> Option<MemberList> {
@@ -201,12 +165,37 @@ pub fn list_members<'a>(
     if !is_small(members.clone()) {
         return None;
     }
-    let list = |(key, row): (&ObjectKey, &ObjectState)| {
-        ListedMember::new(fingerprint(key, row, head.floor), row.newest_stamp(), context_stamp)
-    };
-    let mut members: Vec<_> = members.map(list).collect();
+    let newest = members.clone().map(|(_, row)| row.newest_stamp()).fold(context_stamp, Stamp::max);
+    let mut members: Vec<_> = members.map(|(key, row)| fingerprint(key, row, head.floor)).collect();
     members.sort_unstable();
-    Some(MemberList { round, members: members.into() })
+    Some(MemberList { newest, sources: sources.into(), members: members.into() })
+}
+
+/// Whether a listed member that matches no row could be unchanged, but out of reach. The head can't tell, since it may arrive
+/// ahead of its rows. So this needs proof: all of the context's replicas were read again, or the member was written or deleted since.
+fn may_be_behind<'a>(
+    page: impl Iterator<Item = (&'a ObjectKey, &'a ObjectState)>,
+    sources: &[NodeId],
+    floor: Stamp,
+    listed: &MemberList,
+) -> bool {
+    if floor >= listed.newest || listed.sources.iter().all(|source| sources.contains(source)) {
+        return false;
+    }
+    let mut unchanged = BTreeSet::new();
+    let mut written_since = BTreeSet::new();
+    for (key, row) in page {
+        let fingerprint = fingerprint(key, row, floor);
+        if listed.contains(fingerprint) {
+            unchanged.insert(fingerprint);
+        } else if row.newest_stamp() > listed.newest {
+            written_since.insert(fingerprint.name_hash);
+        }
+    }
+    let is_explained = |member: &MemberFingerprint| {
+        unchanged.contains(member) || written_since.contains(&member.name_hash)
+    };
+    !listed.members.iter().all(is_explained)
 }
 
 /// For example, a cart is read in one region and deleted in another, which is cut off and has an older item of its own.
@@ -224,14 +213,6 @@ fn is_floor_safe<'a>(
                 .live_entries()
                 .all(|entry| entry.since > context.stamp)
     })
-}
-
-/// The stamp of a row's last write, unless that may have left no entry: for example, the removal from a nested set.
-fn last_write(row: &ObjectState) -> Option<Stamp> {
-    let has_entry = |&(actor, counter): &(ActorId, u64)| {
-        row.entries().iter().any(|entry| entry.dot == Dot { actor, counter })
-    };
-    row.vector().entries().iter().all(has_entry).then(|| row.newest_stamp())
 }
 
 fn is_live(key: &ObjectKey, row: &ObjectState, container: Container, floor: Stamp) -> bool {
@@ -258,7 +239,7 @@ fn fingerprint(key: &ObjectKey, state: &ObjectState, floor: Stamp) -> MemberFing
     let row = Row::new(state, Some(floor));
     let mut hasher = Xxh3::new();
     hasher.update(&key.token().get().to_be_bytes());
-    let name_hash = hasher.digest() as u8;
+    let [_, _, _, _, _, name_hash @ ..] = hasher.digest().to_be_bytes();
     let mut counted_at = Stamp::default();
     for entry in row.live_entries() {
         if matches!(entry.cell, Cell::Count(_)) {

@@ -149,11 +149,6 @@ impl<'a> Replacement<'a> {
         if matches!(plan, RemovalPlan::Behind { .. }) {
             read = self.read(&reader, Some(Level::All)).await?;
             plan = self.plan(&read);
-        } else if matches!(&plan, RemovalPlan::Exact(removal) if removal.has_unmatched)
-            && let Ok(all) = self.read_members(&reader.probe(), Some(Level::All)).await
-        {
-            read = all;
-            plan = self.plan(&read);
         }
         if matches!(plan, RemovalPlan::Behind { is_floor_safe: false }) {
             return Err(TypeError::Unsure.into());
@@ -190,7 +185,13 @@ impl<'a> Replacement<'a> {
 
     fn plan(&self, read: &GetResponse) -> RemovalPlan {
         read.member_rows().map_or(RemovalPlan::Floor, |page| {
-            Removal::plan(read.seen(), page, self.seen.as_ref(), self.db.now())
+            Removal::plan(
+                read.seen(),
+                page,
+                &read.member_sources,
+                self.seen.as_ref(),
+                self.db.now(),
+            )
         })
     }
 

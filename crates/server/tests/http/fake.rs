@@ -330,6 +330,7 @@ pub(crate) fn default_response(operation: &Operation) -> Response {
             round: stator_core::protocol::collect::CollectRound(0),
             generation: None,
             members: None,
+            member_sources: Vec::new(),
         })),
         Operation::Keys(_) => Response::Keys(Box::default()),
         Operation::Changes(_) => Response::Changes(Box::default()),
@@ -359,6 +360,7 @@ pub(crate) fn get_response(state: ObjectState) -> GetResponse {
         round: stator_core::protocol::collect::CollectRound(0),
         generation: None,
         members: None,
+        member_sources: Vec::new(),
     }
 }
 

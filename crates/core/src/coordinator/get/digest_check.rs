@@ -127,6 +127,7 @@ impl DigestCheck {
             round: self.round,
             generation: Some(self.key.generation()),
             members: None,
+            member_sources: Vec::new(),
         });
         observe_finish(&self.info, self.key.clone(), Ok(&response), cx);
         cx.out.push(Effect::Reply { request: self.client, reply: Ok(Response::Get(response)) });

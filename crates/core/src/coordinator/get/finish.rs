@@ -84,8 +84,8 @@ impl Get {
             {
                 context.members = list_members(
                     &response.state,
-                    response.round.0,
                     page,
+                    &response.member_sources,
                     context.stamp,
                     cx.now.wall,
                 );
@@ -131,6 +131,7 @@ impl Get {
             round: self.round.unwrap_or_default(),
             generation: Some(self.key.generation()),
             members: None,
+            member_sources: Vec::new(),
         })
     }
 

@@ -37,6 +37,10 @@ impl Get {
             && snapshots().all(|snapshot| snapshot.members.is_some())
         {
             response.members = Some(merge_members(snapshots(), query).map_err(damaged)?);
+            if *query == MemberQuery::All {
+                let holders = self.responses.resolved().filter(|(_, rows)| rows.digest().is_some());
+                response.member_sources = holders.map(|(node, _)| node).collect();
+            }
         }
         Ok(response)
     }

@@ -4,7 +4,7 @@
 //! sealed  = format (1 byte, 1 or 2) key id (1 byte) payload mac (16 bytes)
 //! payload = stamp: 8 bytes, version vector (as in an object's encoding),
 //!           count, count × (actor: 8 bytes, counter), and a byte 1 for a typed object;
-//!           in format 2 also round, count, count × (a member's fingerprint: 6 bytes, age: 1 byte)
+//!           in format 2 also stamp: 8 bytes, count, count × (node: 8 bytes), count, count × (fingerprint: 8 bytes)
 //! mac     = BLAKE3 keyed, cut to 16 bytes, over bucket length, bucket, key length, key,
 //!           format, key id and payload
 //! ```
@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 
-use super::{Context, ContextError, ListedMember, MemberFingerprint, MemberList};
-use crate::identity::{ActorId, ClusterId};
+use super::{Context, ContextError, MemberFingerprint, MemberList};
+use crate::identity::{ActorId, ClusterId, NodeId};
 use crate::object::fields::{Reader, put_number, put_vector};
 use crate::object::{ObjectKey, hash_with_name};
 use crate::time::Stamp;
@@ -130,14 +130,17 @@ impl Unsealed {
         if context.is_typed {
             out.put_u8(1);
         }
-        if let Some(MemberList { round, members }) = &context.members {
+        if let Some(MemberList { newest, sources, members }) = &context.members {
             assert!(context.is_typed, "only a collection has members");
-            put_number(&mut out, *round);
+            out.put_u64(newest.to_bits());
+            put_number(&mut out, sources.len() as u64);
+            for source in sources.iter() {
+                out.put_u64(source.get());
+            }
             put_number(&mut out, members.len() as u64);
             for member in members.iter() {
-                out.put_u8(member.fingerprint.name_hash);
-                out.put_slice(&member.fingerprint.row_hash);
-                out.put_u8(member.age);
+                out.put_slice(&member.name_hash);
+                out.put_slice(&member.row_hash);
             }
         }
         let mac = mac(context_key, key, &out);
@@ -209,24 +212,31 @@ fn parse(format: u8, payload: Bytes) -> Option<Context> {
     let is_typed = reader.flag().unwrap_or_default();
     let members = match format {
         FORMAT => reader.end().ok().map(|()| None)?,
-        FORMAT_WITH_MEMBERS if is_typed => {
-            let round = reader.number().ok()?;
-            let count = reader.count(ListedMember::LEN).ok()?;
-            let bytes = reader.rest();
-            let (members, rest) = bytes.as_chunks();
-            if members.len() != count || !rest.is_empty() {
-                return None;
-            }
-            Some(MemberList { round, members: members.iter().copied().map(parse_member).collect() })
-        }
+        FORMAT_WITH_MEMBERS if is_typed => Some(parse_members(reader)?),
         _ => return None,
     };
     Some(Context { vector, dots, stamp, is_typed, members })
 }
 
-const fn parse_member(bytes: [u8; ListedMember::LEN]) -> ListedMember {
-    let [name_hash, row_hash @ .., age] = bytes;
-    ListedMember { fingerprint: MemberFingerprint { name_hash, row_hash }, age }
+fn parse_members(mut reader: Reader) -> Option<MemberList> {
+    let newest = Stamp::from_bits(reader.fixed_u64().ok()?);
+    let count = reader.count(size_of::<NodeId>()).ok()?;
+    let sources = (0..count).map(|_| reader.fixed_u64().ok().map(NodeId::new));
+    let sources = sources.collect::<Option<_>>()?;
+    let count = reader.count(MemberFingerprint::LEN).ok()?;
+    let bytes = reader.rest();
+    let (members, rest) = bytes.as_chunks();
+    if members.len() != count || !rest.is_empty() {
+        return None;
+    }
+    let members = members.iter().copied().map(parse_fingerprint).collect();
+    Some(MemberList { newest, sources, members })
+}
+
+const fn parse_fingerprint(bytes: [u8; MemberFingerprint::LEN]) -> MemberFingerprint {
+    let [name_hash @ .., _, _, _, _, _] = bytes;
+    let [_, _, _, row_hash @ ..] = bytes;
+    MemberFingerprint { name_hash, row_hash }
 }
 
 fn mac(context_key: &ContextKey, key: &ObjectKey, signed: &[u8]) -> blake3::Hash {

@@ -33,20 +33,15 @@ fn context() -> impl Strategy<Value = Context> {
 
 proptest! {
     #[test]
-    fn listed_member_keeps_a_close_lower_bound_of_its_stamp(
-        context in context(), round: u64, name_hash: u8, row_hash: [u8; 5], bits: u64, shift in 0..64_u32,
+    fn sealed_context_keeps_its_member_list(
+        context in context(), newest: u64, sources: Vec<u64>, members: Vec<([u8; 3], [u8; 5])>,
     ) {
-        let age = (bits >> shift).min(context.stamp.to_bits());
-        let written_at = Stamp::from_bits(context.stamp.to_bits() - age);
-        let fingerprint = MemberFingerprint { name_hash, row_hash };
-        let member = ListedMember::new(fingerprint, written_at, context.stamp);
-        let earliest = member.earliest_stamp(context.stamp);
-        prop_assert!(earliest <= written_at);
-        let millis = |stamp: Stamp| stamp.wall().as_millis();
-        let age = millis(context.stamp) - millis(written_at);
-        prop_assert!(age >= 1 << 34 || millis(written_at) - millis(earliest) <= age / 8 + 1);
-
-        let members = Some(MemberList { round, members: [member].into() });
+        let fingerprint = |(name_hash, row_hash)| MemberFingerprint { name_hash, row_hash };
+        let members = Some(MemberList {
+            newest: Stamp::from_bits(newest),
+            sources: sources.into_iter().map(NodeId::new).collect(),
+            members: members.into_iter().map(fingerprint).collect(),
+        });
         let context = Context { is_typed: true, members, ..context };
         let key = object("carts", "alice");
         let sealed = SealedContext::new(sealer("s").seal(&key, context.clone()).to_bytes());

@@ -143,6 +143,7 @@ fn get_response(
         generation: Some(key.generation()),
         replicas,
         members: None,
+        member_sources: Vec::new(),
     }
 }
 

@@ -33,6 +33,7 @@ fn get_response(versions: impl IntoIterator<Item = Content>) -> GetResponse {
         round: stator_core::protocol::collect::CollectRound(0),
         generation: None,
         members: None,
+        member_sources: Vec::new(),
     }
 }
 

@@ -55,6 +55,7 @@ impl FakeStore {
                     round: stator_core::protocol::collect::CollectRound(0),
                     generation: None,
                     members: None,
+                    member_sources: Vec::new(),
                 }))
             }
             Operation::Put(request) => match &request.value {

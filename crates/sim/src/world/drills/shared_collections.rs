@@ -599,6 +599,17 @@ fn checkouts() -> [(Mutation, &'static str); 2] {
     [(Mutation::Delete, ""), (put_fig(), r#"["fig"]"#)]
 }
 
+fn numbered_items(numbers: std::ops::Range<u32>, are_inserted: bool) -> Update {
+    Update::Members(numbers.map(|number| (number.to_string().into(), are_inserted)).collect())
+}
+
+fn context_from_all(drill: &mut Drill, cart: &ObjectKey) -> Option<SealedContext> {
+    let all = QuorumSettings { r: Some(Level::All), ..QuorumSettings::default() };
+    let cart = cart.clone();
+    let read = drill.call(0, async move |db| db.with_quorum(all).get(&cart).await);
+    read.expect("it is read").context
+}
+
 /// Inserts `item` into a cart with an apple. Of the second region, only node 5 receives that, but all get the cart's head.
 /// Returns the cart and the context of a read at node 5.
 fn read_at_only_holder(
@@ -607,7 +618,7 @@ fn read_at_only_holder(
 ) -> (ObjectKey, Option<SealedContext>) {
     let carts = [0, 1, 2].map(|number| key("default", format!("cart {number}")));
     for cart in &carts {
-        drill.update(0, cart, insert("apple"), Expiry::Never);
+        (0..3).for_each(|node| drill.update(node, cart, insert("apple"), Expiry::Never));
     }
     drill.wait(2);
     let until = drill.world.now.after(Duration::from_secs(20));
@@ -625,9 +636,7 @@ fn read_at_only_holder(
     };
     let cart = carts.iter().find(|cart| has_item(5, cart)).expect("one item has arrived").clone();
     assert!(!has_item(3, &cart) && !has_item(4, &cart));
-    // Add enough later items that one is likely to share the name hash of `item`.
-    let others = (0..250).map(|number| (number.to_string().into(), true)).collect();
-    drill.update(3, &cart, Update::Members(others), Expiry::Never);
+    drill.update(3, &cart, numbered_items(0..250, true), Expiry::Never);
     drill.advance(Duration::from_millis(100));
     let all = QuorumSettings { r: Some(Level::All), ..QuorumSettings::default() };
     let read = cart.clone();
@@ -652,23 +661,35 @@ fn checkout_removes_an_item_that_only_one_replica_has() {
     }
 }
 
+/// Checks out while the only replica with `item` is cut off, and again once it is back.
+fn check_out_without_holder(item: &'static str, meanwhile: &[Update]) {
+    for (mutation, rest) in checkouts() {
+        run_regions(&[3, 3], |drill| {
+            let (cart, context) = read_at_only_holder(drill, item);
+            drill.split(&[5], 20);
+            for update in meanwhile {
+                drill.update(3, &cart, update.clone(), Expiry::Never);
+            }
+            let outcome = check_out(drill, 3, &cart, mutation.clone(), context.clone());
+            assert_eq!(outcome, Err(Outcome::Refused));
+            drill.wait(90);
+            assert_eq!(check_out(drill, 3, &cart, mutation.clone(), context), Ok(()));
+            drill.wait(5);
+            assert_eq!(drill.get(0, &cart).as_deref(), Ok(rest));
+        });
+    }
+}
+
 #[test]
 fn checkout_is_refused_until_the_items_that_it_has_read_are_in_reach() {
-    // The others lack the pear's row, and have an older one for the apple.
-    for item in ["pear", "apple"] {
-        for (mutation, rest) in checkouts() {
-            run_regions(&[3, 3], |drill| {
-                let (cart, context) = read_at_only_holder(drill, item);
-                drill.split(&[5], 20);
-                let outcome = check_out(drill, 3, &cart, mutation.clone(), context.clone());
-                assert_eq!(outcome, Err(Outcome::Refused), "{item}");
-                drill.wait(90);
-                assert_eq!(check_out(drill, 3, &cart, mutation.clone(), context), Ok(()));
-                drill.wait(5);
-                assert_eq!(drill.get(0, &cart).as_deref(), Ok(rest));
-            });
-        }
-    }
+    // The changes of other items must not pass for one of the pear.
+    let changes = [numbered_items(250..700, true), numbered_items(0..700, false)];
+    check_out_without_holder("pear", &changes);
+}
+
+#[test]
+fn checkout_is_refused_while_only_an_older_version_of_an_item_is_in_reach() {
+    check_out_without_holder("apple", &[]);
 }
 
 #[test]
@@ -678,13 +699,12 @@ fn checkout_succeeds_after_an_item_was_removed_and_collected() {
             let cart = key("default", "cart");
             drill.update(0, &cart, insert("apple"), Expiry::Never);
             drill.update(0, &cart, insert("pear"), Expiry::Never);
-            let read = cart.clone();
-            let read = drill.call(0, async move |db| db.get(&read).await).expect("it is read");
+            let context = context_from_all(drill, &cart);
             let removal = Update::Members([(Bytes::from("pear"), false)].into());
             drill.update(1, &cart, removal, Expiry::Never);
             drill.wait(120);
             assert!(!drill.stores(0, &cart.member_key(Container::Set, b"pear")));
-            assert_eq!(check_out(drill, 0, &cart, mutation.clone(), read.context), Ok(()));
+            assert_eq!(check_out(drill, 0, &cart, mutation.clone(), context), Ok(()));
             assert_eq!(drill.get(0, &cart).as_deref(), Ok(rest));
         });
     }
@@ -700,6 +720,7 @@ fn checkout_succeeds_after_the_newest_element_of_a_nested_set_was_removed() {
         drill.update(0, &cart, tag("gift", true), Expiry::Never);
         drill.wait(1);
         drill.update(0, &cart, tag("express", true), Expiry::Never);
+        drill.split(&[2], 60);
         let read = cart.clone();
         let read = drill.call(0, async move |db| db.get(&read).await).expect("it is read");
         drill.update(1, &cart, tag("express", false), Expiry::Never);
@@ -714,9 +735,7 @@ fn checkout_of_a_changed_cart_needs_no_third_replica() {
         let cart = key("default", "cart");
         drill.update(0, &cart, insert("apple"), Expiry::Never);
         drill.update(0, &cart, insert("pear"), Expiry::Never);
-        let read = cart.clone();
-        let context =
-            drill.call(0, async move |db| db.get(&read).await).expect("it is read").context;
+        let context = context_from_all(drill, &cart);
         drill.update(1, &cart, insert("pear"), Expiry::Never);
         drill.split(&[2], 60);
         // At first the third replica is only silent. Later it counts as down.
