@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::*;
 use crate::identity::{ActorId, ClusterId};
 use crate::object::context::Context;
+use crate::object::context::MemberSources;
 use crate::object::{ConflictRule, Content, Metadata, ObjectDigest, ObjectState, Sibling, Value};
 use crate::protocol::changes::{
     ChangeEntry, ChangesPage, ChangesRequest, Checkpoint, Fingerprint, Offset,
@@ -128,7 +129,7 @@ impl Cluster {
                         round: crate::protocol::collect::CollectRound(0),
                         generation: None,
                         members: None,
-                        member_sources: Vec::new(),
+                        member_sources: MemberSources::default(),
                     }))),
                 };
                 reader.on_response(now, tag, response);

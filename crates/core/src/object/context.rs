@@ -41,12 +41,21 @@ pub struct Context {
 /// The members that a read has returned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberList {
+    /// The read's collection round. A member's row can vanish only in a later one.
+    pub round: u64,
     /// No write that the read has seen has a higher stamp.
     pub newest: Stamp,
-    /// The replicas that the members came from.
-    pub sources: Arc<[NodeId]>,
+    pub sources: MemberSources,
     /// Sorted.
     pub members: Arc<[MemberFingerprint]>,
+}
+
+/// The replicas that a read has got a collection's members from.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MemberSources {
+    pub nodes: Vec<NodeId>,
+    /// Whether each of them had the whole result.
+    pub is_unanimous: bool,
 }
 
 /// Identifies a member together with its value, so that a delete can spare one that has changed.
@@ -60,6 +69,15 @@ pub struct MemberFingerprint {
 impl MemberList {
     pub fn contains(&self, fingerprint: MemberFingerprint) -> bool {
         self.members.binary_search(&fingerprint).is_ok()
+    }
+}
+
+impl MemberSources {
+    /// Whether these replicas have every write that an `earlier` read has seen.
+    pub fn covers(&self, earlier: &Self) -> bool {
+        let is_read = |node: &NodeId| self.nodes.contains(node);
+        let mut nodes = earlier.nodes.iter();
+        if earlier.is_unanimous { nodes.any(is_read) } else { nodes.all(is_read) }
     }
 }
 

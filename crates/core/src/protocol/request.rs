@@ -10,9 +10,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::access::Denied;
-use crate::identity::NodeId;
 use crate::lifecycle::InactiveReason;
-use crate::object::context::{ContextError, SealedContext};
+use crate::object::context::{Context, ContextError, MemberSources, SealedContext};
 use crate::object::{
     BucketName, Cell, Content, Entry, Generation, Key, ObjectDigest, ObjectKey, ObjectState,
     StrongState, Value, VersionCounts,
@@ -28,7 +27,9 @@ use crate::strong::{Refusal, Work};
 use crate::time::{Deadline, Stamp, WallTime};
 use crate::token::PartitionCount;
 use crate::token::{Partition, Token};
-use crate::types::{Change, Command, Head, Receipt, Seen, TypeError};
+use crate::types::{
+    Change, Command, Coverage, Head, Receipt, Removal, RemovalPlan, Seen, TypeError,
+};
 
 /// Identifies a request from this node's own APIs, so that the reply reaches the right connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -377,8 +378,8 @@ pub struct GetResponse {
     /// The member rows that the request asked for. `None` if they don't fit into one snapshot, or if too few
     /// primaries have responded.
     pub members: Option<Vec<ListEntry>>,
-    /// The replicas that the rows came from, if all members were read.
-    pub member_sources: Vec<NodeId>,
+    /// Empty unless all members were read.
+    pub member_sources: MemberSources,
 }
 
 impl GetResponse {
@@ -406,7 +407,7 @@ impl GetResponse {
             round: CollectRound::default(),
             generation: None,
             members: None,
-            member_sources: Vec::new(),
+            member_sources: MemberSources::default(),
         }
     }
 
@@ -423,6 +424,14 @@ impl GetResponse {
     /// The member rows that were read, if any.
     pub fn member_rows(&self) -> Option<impl Iterator<Item = (&ObjectKey, &ObjectState)> + Clone> {
         Some(self.members.as_ref()?.iter().map(|row| (&row.key, &row.outline)))
+    }
+
+    /// Plans the delete of the collection that was read.
+    pub fn plan_removal(&self, context: Option<&Context>, wall: WallTime) -> RemovalPlan {
+        let Some(page) = self.member_rows() else { return RemovalPlan::Floor };
+        let has_all_primaries = self.replicas.primaries >= self.replicas.existing;
+        let coverage = Coverage { sources: &self.member_sources, has_all_primaries };
+        Removal::plan(self.seen(), page, coverage, context, wall)
     }
 
     /// Takes the member rows, each as the basis for a change.

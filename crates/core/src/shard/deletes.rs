@@ -29,7 +29,7 @@ use crate::quorum::{Level, QuorumMode, QuorumSettings};
 use crate::ring::RingVersion;
 use crate::step::Env;
 use crate::time::Deadline;
-use crate::types::{Change, Head, Removal, RemovalPlan, TypeError, deleted_runs};
+use crate::types::{Change, Head, RemovalPlan, TypeError, deleted_runs};
 
 /// Whether a put is a delete whose context lists the members of a collection.
 pub(super) fn deletes_members(put: &PutRequest) -> bool {
@@ -127,15 +127,7 @@ impl Shard {
     ) {
         let has_time = read_deadline(&delete).remaining(env.now.instant) > MAX_BACKOFF;
         let plan = match result {
-            Ok(read) => read.member_rows().map_or(RemovalPlan::Floor, |page| {
-                Removal::plan(
-                    read.seen(),
-                    page,
-                    &read.member_sources,
-                    delete.context.as_ref(),
-                    env.now.wall,
-                )
-            }),
+            Ok(read) => read.plan_removal(delete.context.as_ref(), env.now.wall),
             Err(ReadFailure { error, is_transient: true }) if has_time => {
                 let ExactDelete { info, client, context, fallback: put, .. } = *delete;
                 let operation = match context {

@@ -4,13 +4,13 @@
 //! only the fallback: for a large collection, and for a head with several types.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use xxhash_rust::xxh3::Xxh3;
 
 use super::row::Row;
 use super::{Change, Command, Deletion, Edit, Head, MAX_SMALL_MEMBERS, Seen, member_value};
-use crate::identity::NodeId;
-use crate::object::context::{Context, MemberFingerprint, MemberList};
+use crate::object::context::{Context, MemberFingerprint, MemberList, MemberSources};
 use crate::object::{Cell, ConflictRule, Container, Entry, ObjectKey, ObjectState};
 use crate::time::{Stamp, WallTime};
 
@@ -21,6 +21,16 @@ const MAX_SMALL_NAME_BYTES: usize = 1024;
 /// repeated rename would copy the rest over its complete target.
 const MAX_ROWS: usize = 4096;
 const MAX_KEY_BYTES: usize = 4 << 20;
+
+/// How long the rows of a collection may trail its head, while all replicas are connected.
+const MAX_ROW_LAG: Duration = Duration::from_mins(5);
+
+/// The replicas that a delete has read.
+#[derive(Clone, Copy, Debug)]
+pub struct Coverage<'a> {
+    pub sources: &'a MemberSources,
+    pub has_all_primaries: bool,
+}
 
 /// The rows of a collection that a delete has read.
 #[derive(Clone, Debug)]
@@ -66,12 +76,12 @@ impl Removal {
         })
     }
 
-    /// Plans the delete of a collection whose member rows are all in `page`, as read from the replicas in `sources`.
-    /// With a context, it spares the members that have changed since.
+    /// Plans the delete of a collection whose member rows are all in `page`. With a context, it spares the members that
+    /// have changed since.
     pub fn plan<'a>(
         head: Seen,
         page: impl Iterator<Item = (&'a ObjectKey, &'a ObjectState)> + Clone,
-        sources: &[NodeId],
+        coverage: Coverage<'_>,
         context: Option<&Context>,
         wall: WallTime,
     ) -> RemovalPlan {
@@ -92,7 +102,10 @@ impl Removal {
             return RemovalPlan::Floor;
         }
         let listed = context.and_then(|context| context.members.as_ref());
-        if listed.is_some_and(|listed| may_be_behind(page.clone(), sources, floor, listed)) {
+        if let Some(listed) = listed
+            && !has_caught_up(coverage, removal.head.round, listed, wall)
+            && has_unexplained_member(page.clone(), floor, listed)
+        {
             return RemovalPlan::Behind { is_floor_safe: false };
         }
         for (key, row) in page {
@@ -154,8 +167,9 @@ pub fn last_exact_delete(head: &ObjectState) -> Option<Stamp> {
 /// The members for the context of a read, or `None` unless it is a small collection in a bucket with siblings.
 pub fn list_members<'a>(
     row: &ObjectState,
+    round: u64,
     page: impl Iterator<Item = (&'a ObjectKey, &'a ObjectState)> + Clone,
-    sources: &[NodeId],
+    sources: &MemberSources,
     context_stamp: Stamp,
     wall: WallTime,
 ) -> Option<MemberList> {
@@ -168,18 +182,23 @@ pub fn list_members<'a>(
     let newest = members.clone().map(|(_, row)| row.newest_stamp()).fold(context_stamp, Stamp::max);
     let mut members: Vec<_> = members.map(|(key, row)| fingerprint(key, row, head.floor)).collect();
     members.sort_unstable();
-    Some(MemberList { newest, sources: sources.into(), members: members.into() })
+    Some(MemberList { round, newest, sources: sources.clone(), members: members.into() })
 }
 
-/// Whether a listed member that matches no row could be unchanged, but out of reach. The head can't tell, since it may arrive
-/// ahead of its rows. So this needs proof: all of the context's replicas were read again, or the member was written or deleted since.
-fn may_be_behind<'a>(
+/// Whether a read has all writes that the context has seen. The head can't tell, since it may arrive ahead of its rows.
+fn has_caught_up(coverage: Coverage<'_>, round: u64, listed: &MemberList, wall: WallTime) -> bool {
+    // The context's sources may be former owners, or in another region. A round begins only while all owners are connected.
+    let has_settled = round > listed.round && listed.newest.wall().after(MAX_ROW_LAG) <= wall;
+    coverage.sources.covers(&listed.sources) || coverage.has_all_primaries && has_settled
+}
+
+/// Whether a listed member matches no row, and shows no sign of a later write or delete.
+fn has_unexplained_member<'a>(
     page: impl Iterator<Item = (&'a ObjectKey, &'a ObjectState)>,
-    sources: &[NodeId],
     floor: Stamp,
     listed: &MemberList,
 ) -> bool {
-    if floor >= listed.newest || listed.sources.iter().all(|source| sources.contains(source)) {
+    if floor >= listed.newest {
         return false;
     }
     let mut unchanged = BTreeSet::new();

@@ -184,15 +184,7 @@ impl<'a> Replacement<'a> {
     }
 
     fn plan(&self, read: &GetResponse) -> RemovalPlan {
-        read.member_rows().map_or(RemovalPlan::Floor, |page| {
-            Removal::plan(
-                read.seen(),
-                page,
-                &read.member_sources,
-                self.seen.as_ref(),
-                self.db.now(),
-            )
-        })
+        read.plan_removal(self.seen.as_ref(), self.db.now())
     }
 
     /// Returns `None` if the caller must set the floor.

@@ -12,6 +12,7 @@ use stator_core::identity::{ActorId, ClusterId, NodeId};
 use stator_core::membership::admin::{
     AdminError, AdminRequest, AdminResponse, AdminResult, ClusterStatus,
 };
+use stator_core::object::context::MemberSources;
 use stator_core::object::context::{Context, ContextError, SealedContext};
 use stator_core::object::{
     BucketName, ConflictRule, Content, Key, Metadata, ObjectDigest, ObjectKey, ObjectState,
@@ -330,7 +331,7 @@ pub(crate) fn default_response(operation: &Operation) -> Response {
             round: stator_core::protocol::collect::CollectRound(0),
             generation: None,
             members: None,
-            member_sources: Vec::new(),
+            member_sources: MemberSources::default(),
         })),
         Operation::Keys(_) => Response::Keys(Box::default()),
         Operation::Changes(_) => Response::Changes(Box::default()),
@@ -360,7 +361,7 @@ pub(crate) fn get_response(state: ObjectState) -> GetResponse {
         round: stator_core::protocol::collect::CollectRound(0),
         generation: None,
         members: None,
-        member_sources: Vec::new(),
+        member_sources: MemberSources::default(),
     }
 }
 

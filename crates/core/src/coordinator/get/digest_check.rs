@@ -13,6 +13,7 @@ use crate::coordinator::tally::Role;
 use crate::encoded::EncodedState;
 use crate::identity::NodeId;
 use crate::object::context::Context;
+use crate::object::context::MemberSources;
 use crate::object::{ObjectDigest, ObjectKey};
 use crate::peers::RequestKind;
 use crate::protocol::collect::CollectRound;
@@ -127,7 +128,7 @@ impl DigestCheck {
             round: self.round,
             generation: Some(self.key.generation()),
             members: None,
-            member_sources: Vec::new(),
+            member_sources: MemberSources::default(),
         });
         observe_finish(&self.info, self.key.clone(), Ok(&response), cx);
         cx.out.push(Effect::Reply { request: self.client, reply: Ok(Response::Get(response)) });

@@ -11,6 +11,7 @@ use crate::coordinator::tally::Role;
 use crate::encoded::EncodedState;
 use crate::identity::NodeId;
 use crate::object::context::Context;
+use crate::object::context::MemberSources;
 use crate::object::{ObjectDigest, ObjectKey, ObjectState};
 use crate::peers::budget::Foreground;
 use crate::protocol::effect::Effect;
@@ -84,6 +85,7 @@ impl Get {
             {
                 context.members = list_members(
                     &response.state,
+                    response.round.0,
                     page,
                     &response.member_sources,
                     context.stamp,
@@ -131,7 +133,7 @@ impl Get {
             round: self.round.unwrap_or_default(),
             generation: Some(self.key.generation()),
             members: None,
-            member_sources: Vec::new(),
+            member_sources: MemberSources::default(),
         })
     }
 

@@ -8,6 +8,7 @@ use std::collections::btree_map::Entry;
 use super::Get;
 use super::responses::ReadPayload;
 use crate::encoded::EncodedState;
+use crate::object::context::MemberSources;
 use crate::object::{DecodeError, Generation, ObjectKey, ObjectState};
 use crate::protocol::request::{GetResponse, ListEntry, ListPosition, RequestError};
 use crate::protocol::snapshot::{MemberQuery, Snapshot};
@@ -38,11 +39,17 @@ impl Get {
         {
             response.members = Some(merge_members(snapshots(), query).map_err(damaged)?);
             if *query == MemberQuery::All {
-                let holders = self.responses.resolved().filter(|(_, rows)| rows.digest().is_some());
-                response.member_sources = holders.map(|(node, _)| node).collect();
+                response.member_sources = self.member_sources();
             }
         }
         Ok(response)
+    }
+
+    fn member_sources(&self) -> MemberSources {
+        let digests =
+            self.responses.resolved().filter_map(|(node, rows)| Some((node, rows.digest()?)));
+        let (nodes, digests): (Vec<_>, Vec<_>) = digests.unzip();
+        MemberSources { nodes, is_unanimous: digests.iter().all(|digest| *digest == digests[0]) }
     }
 }
 

@@ -4,7 +4,8 @@
 //! sealed  = format (1 byte, 1 or 2) key id (1 byte) payload mac (16 bytes)
 //! payload = stamp: 8 bytes, version vector (as in an object's encoding),
 //!           count, count × (actor: 8 bytes, counter), and a byte 1 for a typed object;
-//!           in format 2 also stamp: 8 bytes, count, count × (node: 8 bytes), count, count × (fingerprint: 8 bytes)
+//!           in format 2 also round, stamp: 8 bytes, a byte 1 or 0 for whether the sources agreed,
+//!           count, count × (source: 8 bytes), count, count × (fingerprint: 8 bytes)
 //! mac     = BLAKE3 keyed, cut to 16 bytes, over bucket length, bucket, key length, key,
 //!           format, key id and payload
 //! ```
@@ -14,7 +15,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 
-use super::{Context, ContextError, MemberFingerprint, MemberList};
+use super::{Context, ContextError, MemberFingerprint, MemberList, MemberSources};
 use crate::identity::{ActorId, ClusterId, NodeId};
 use crate::object::fields::{Reader, put_number, put_vector};
 use crate::object::{ObjectKey, hash_with_name};
@@ -130,11 +131,13 @@ impl Unsealed {
         if context.is_typed {
             out.put_u8(1);
         }
-        if let Some(MemberList { newest, sources, members }) = &context.members {
+        if let Some(MemberList { round, newest, sources, members }) = &context.members {
             assert!(context.is_typed, "only a collection has members");
+            put_number(&mut out, *round);
             out.put_u64(newest.to_bits());
-            put_number(&mut out, sources.len() as u64);
-            for source in sources.iter() {
+            out.put_u8(sources.is_unanimous.into());
+            put_number(&mut out, sources.nodes.len() as u64);
+            for source in &sources.nodes {
                 out.put_u64(source.get());
             }
             put_number(&mut out, members.len() as u64);
@@ -219,10 +222,12 @@ fn parse(format: u8, payload: Bytes) -> Option<Context> {
 }
 
 fn parse_members(mut reader: Reader) -> Option<MemberList> {
+    let round = reader.number().ok()?;
     let newest = Stamp::from_bits(reader.fixed_u64().ok()?);
+    let is_unanimous = reader.flag().ok()?;
     let count = reader.count(size_of::<NodeId>()).ok()?;
-    let sources = (0..count).map(|_| reader.fixed_u64().ok().map(NodeId::new));
-    let sources = sources.collect::<Option<_>>()?;
+    let nodes = (0..count).map(|_| reader.fixed_u64().ok().map(NodeId::new));
+    let sources = MemberSources { nodes: nodes.collect::<Option<_>>()?, is_unanimous };
     let count = reader.count(MemberFingerprint::LEN).ok()?;
     let bytes = reader.rest();
     let (members, rest) = bytes.as_chunks();
@@ -230,7 +235,7 @@ fn parse_members(mut reader: Reader) -> Option<MemberList> {
         return None;
     }
     let members = members.iter().copied().map(parse_fingerprint).collect();
-    Some(MemberList { newest, sources, members })
+    Some(MemberList { round, newest, sources, members })
 }
 
 const fn parse_fingerprint(bytes: [u8; MemberFingerprint::LEN]) -> MemberFingerprint {

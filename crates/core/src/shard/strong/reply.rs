@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::request::{OperationKind, VERSION_ACTOR};
 use super::{Call, Host, Origin, majority, owner_count};
 use crate::coordinator::RequestInfo;
+use crate::object::context::MemberSources;
 use crate::object::context::{Context, SealedContext};
 use crate::object::{Content, ObjectDigest, ObjectKey, StrongState, WriteRecord};
 use crate::peers::budget::Foreground;
@@ -143,7 +144,7 @@ fn get_response(
         generation: Some(key.generation()),
         replicas,
         members: None,
-        member_sources: Vec::new(),
+        member_sources: MemberSources::default(),
     }
 }
 

@@ -2,7 +2,8 @@ use bytes::Bytes;
 
 use super::*;
 use crate::identity::ActorId;
-use crate::types::{Document, Removal, RemovalPlan, Update, member_value};
+use crate::object::context::MemberSources;
+use crate::types::{Coverage, Document, Removal, RemovalPlan, Update, member_value};
 
 const NOW: WallTime = WallTime::from_millis(1_000_000);
 const NAMES: [&str; 2] = ["a", "b"];
@@ -59,7 +60,8 @@ impl Rows {
     fn delete(&self) -> Command {
         let keys = NAMES.map(field_key);
         let head = Seen { state: self.0[0].clone(), ..Seen::default() };
-        let plan = Removal::plan(head, keys.iter().zip(&self.0[1..]), &[], None, NOW);
+        let coverage = Coverage { sources: &MemberSources::default(), has_all_primaries: true };
+        let plan = Removal::plan(head, keys.iter().zip(&self.0[1..]), coverage, None, NOW);
         let RemovalPlan::Exact(removal) = plan else { panic!("the map is small") };
         removal.into_command()
     }

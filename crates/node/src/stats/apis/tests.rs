@@ -1,6 +1,7 @@
 use bytes::Bytes;
 use stator_core::identity::ActorId;
 use stator_core::object::context::Context;
+use stator_core::object::context::MemberSources;
 use stator_core::object::{ConflictRule, Content, Metadata, ObjectDigest, Sibling, Value};
 use stator_core::protocol::request::{GetResponse, ReplicaCounts};
 use stator_core::quorum::QuorumSettings;
@@ -33,7 +34,7 @@ fn get_response(versions: impl IntoIterator<Item = Content>) -> GetResponse {
         round: stator_core::protocol::collect::CollectRound(0),
         generation: None,
         members: None,
-        member_sources: Vec::new(),
+        member_sources: MemberSources::default(),
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use stator_core::identity::ActorId;
 use stator_core::object::context::Context;
+use stator_core::object::context::MemberSources;
 use stator_core::object::{ConflictRule, Content, ObjectDigest, ObjectKey, ObjectState, Sibling};
 use stator_core::protocol::request::NewValue;
 use stator_core::protocol::request::{
@@ -55,7 +56,7 @@ impl FakeStore {
                     round: stator_core::protocol::collect::CollectRound(0),
                     generation: None,
                     members: None,
-                    member_sources: Vec::new(),
+                    member_sources: MemberSources::default(),
                 }))
             }
             Operation::Put(request) => match &request.value {

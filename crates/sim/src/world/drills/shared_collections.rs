@@ -692,22 +692,43 @@ fn checkout_is_refused_while_only_an_older_version_of_an_item_is_in_reach() {
     check_out_without_holder("apple", &[]);
 }
 
+/// Reads a cart with an apple and a pear. Then removes the pear, and waits until its row is collected.
+fn read_before_a_collection(drill: &mut Drill, cart: &ObjectKey) -> Option<SealedContext> {
+    drill.update(0, cart, insert("apple"), Expiry::Never);
+    drill.update(0, cart, insert("pear"), Expiry::Never);
+    drill.wait(1);
+    let context = context_from_all(drill, cart);
+    drill.update(1, cart, Update::Members([("pear".into(), false)].into()), Expiry::Never);
+    drill.wait(120);
+    assert!(!drill.stores(0, &cart.member_key(Container::Set, b"pear")));
+    context
+}
+
 #[test]
-fn checkout_succeeds_after_an_item_was_removed_and_collected() {
+fn checkout_needs_no_third_replica_after_an_item_was_removed_and_collected() {
     for (mutation, rest) in checkouts() {
         run_drill(3, 1, |drill| {
             let cart = key("default", "cart");
-            drill.update(0, &cart, insert("apple"), Expiry::Never);
-            drill.update(0, &cart, insert("pear"), Expiry::Never);
-            let context = context_from_all(drill, &cart);
-            let removal = Update::Members([(Bytes::from("pear"), false)].into());
-            drill.update(1, &cart, removal, Expiry::Never);
-            drill.wait(120);
-            assert!(!drill.stores(0, &cart.member_key(Container::Set, b"pear")));
+            let context = read_before_a_collection(drill, &cart);
+            drill.kill(&[2]);
             assert_eq!(check_out(drill, 0, &cart, mutation.clone(), context), Ok(()));
             assert_eq!(drill.get(0, &cart).as_deref(), Ok(rest));
         });
     }
+}
+
+#[test]
+fn old_checkout_succeeds_in_another_region() {
+    run_regions(&[3, 3], |drill| {
+        let cart = key("default", "cart");
+        let context = read_before_a_collection(drill, &cart);
+        // For all that this region knows, the pear is still on its way.
+        let outcome = check_out(drill, 3, &cart, Mutation::Delete, context.clone());
+        assert_eq!(outcome, Err(Outcome::Refused));
+        drill.wait(200);
+        assert_eq!(check_out(drill, 3, &cart, Mutation::Delete, context), Ok(()));
+        assert_eq!(drill.get(3, &cart).as_deref(), Ok(""));
+    });
 }
 
 #[test]
