@@ -379,11 +379,13 @@ impl Peers {
         peers: impl Iterator<Item = NodeId>,
     ) -> Instant {
         let half_of_time = deadline.at().as_micros().saturating_sub(now.as_micros()) / 2;
+        // Without a minimum, a read at its deadline would set its timer for the same instant again and again.
+        let max_wait =
+            half_of_time.clamp(LatencyEstimate::MIN_MICROS, LatencyEstimate::MAX_READ_MICROS);
         let delay = |peer| match (self.latency(peer, RequestKind::Read), self.probes.status(peer).1)
         {
             (Some(estimate), round_trip) if estimate.is_fresh(now) => {
-                let max = round_trip + LatencyEstimate::MAX_READ_MICROS.min(half_of_time);
-                estimate.hedge_delay_micros(now, round_trip).min(max)
+                estimate.hedge_delay_micros(now, round_trip).min(round_trip + max_wait)
             }
             (_, 0) => LatencyEstimate::UNKNOWN_MICROS,
             (_, round_trip) => 2 * round_trip + LatencyEstimate::MIN_MICROS,
@@ -600,7 +602,7 @@ mod tests {
         let now = Instant::default();
         peers.record_latency(now, PEER, RequestKind::Read, Duration::from_millis(1));
         peers.record_latency(now, PEER, RequestKind::Read, Duration::from_millis(1_900));
-        for (timeout, delay) in [(10_000, 500), (250, 125)] {
+        for (timeout, delay) in [(10_000, 500), (250, 125), (0, 5)] {
             let deadline = Deadline::after(now, Duration::from_millis(timeout));
             let at = peers.read_hedge_deadline(now, deadline, std::iter::once(PEER));
             assert_eq!(at.since(now), Duration::from_millis(delay));
