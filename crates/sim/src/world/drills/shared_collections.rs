@@ -722,7 +722,7 @@ fn old_checkout_succeeds_in_another_region() {
     run_regions(&[3, 3], |drill| {
         let cart = key("default", "cart");
         let context = read_before_a_collection(drill, &cart);
-        // For all that this region knows, the pear is still on its way.
+        // This region can't tell whether the pear was removed or hasn't arrived yet.
         let outcome = check_out(drill, 3, &cart, Mutation::Delete, context.clone());
         assert_eq!(outcome, Err(Outcome::Refused));
         drill.wait(200);
