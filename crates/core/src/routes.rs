@@ -17,9 +17,9 @@ use crate::object::{BucketName, ObjectKey};
 use crate::peers::{Changes, Peers, RequestKind, TieBreak};
 use crate::protocol::request::RequestError;
 use crate::quorum::{QuorumSettings, Thresholds};
-use crate::ring::Ring;
 use crate::ring::transfer::Epoch;
 use crate::ring::view::View;
+use crate::ring::{RegionId, Ring};
 use crate::time::Instant;
 use crate::token::Partition;
 
@@ -62,9 +62,10 @@ impl<'a> Lookup<'a> {
 }
 
 impl Route {
-    /// Chooses a route at no earlier than `required_epoch`.
+    /// Chooses a route in `region`, at no earlier than `required_epoch`.
     pub(crate) fn choose(
         lookup: Lookup<'_>,
+        region: RegionId,
         required_epoch: Option<Epoch>,
         view: &View,
         peers: &Peers,
@@ -73,7 +74,7 @@ impl Route {
         let Lookup { partition, bucket, quorum, tie_break } = lookup;
         let newest_ring = view.ring.as_ref().ok_or(RequestError::NotMember)?;
         let placement = view.placement(newest_ring, partition, required_epoch);
-        let plan = ReadPlan::new(view, &placement, view.region, bucket, partition, quorum)?;
+        let plan = ReadPlan::new(view, &placement, region, bucket, partition, quorum)?;
         let targets = ReadTargets::choose(RequestKind::Read, &plan, tie_break, view, peers, now)?;
         let ReadPlan { epoch, n, primaries, thresholds, .. } = plan;
         let are_primaries = targets.initial.iter().all(|node| primaries.contains(node));
@@ -135,7 +136,7 @@ impl KeptRoute {
     fn check(&self, partition: Partition, view: &View, peers: &Peers, now: Instant) {
         let Self { bucket, quorum, tie_break, route, .. } = self;
         let lookup = Lookup { partition, bucket, quorum, tie_break: *tie_break };
-        let fresh = Route::choose(lookup, None, view, peers, now);
+        let fresh = Route::choose(lookup, view.region, None, view, peers, now);
         assert!(
             fresh.as_ref().is_ok_and(|fresh| route.is_equivalent(fresh, view, peers, now)),
             "a kept route is stale: {:?}, but a fresh one has {:?}",
@@ -189,7 +190,7 @@ impl Routes {
             let max_age = now.after(MAX_AGE);
             self.expires_at = peers.next_suspicion_end(now).map_or(max_age, |end| end.min(max_age));
         }
-        let route = Arc::new(Route::choose(lookup, None, view, peers, now)?);
+        let route = Arc::new(Route::choose(lookup, view.region, None, view, peers, now)?);
         let mut kept = self.kept.remove(&lookup.partition).unwrap_or_default();
         if kept.len() < MAX_PER_PARTITION {
             kept.push(KeptRoute {

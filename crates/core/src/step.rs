@@ -155,11 +155,11 @@ impl StepContext<'_> {
         let (head, round) = self.readable_state(key)?;
         let members = match query {
             MemberQuery::Named(keys) => self.named_members(key, keys)?,
-            MemberQuery::All if self.readable_partition(key).is_some() => {
+            _ if self.readable_partition(key).is_some() => {
                 self.replica.all_members(key, self.store)
             }
             // Hints can't be listed. The reader knows that, and counts only primaries.
-            MemberQuery::All => Some(Vec::new()),
+            _ => Some(Vec::new()),
         };
         Ok((Snapshot { head, members }, round))
     }

@@ -43,7 +43,9 @@ pub(crate) use counter_base::{CounterExpiry, counter_base};
 pub use document::{Document, Kind, Tally, TypeError, Update, parse_score};
 pub(crate) use expiry::ExpiryMarks;
 pub use head_rank::{has_rival_heads, member_rank, rank_to_confirm, was_confirmed, was_emptied};
-pub use removal::{Coverage, Removal, RemovalPlan, last_exact_delete, list_members};
+pub use removal::{
+    Coverage, Removal, RemovalPlan, last_exact_delete, list_members, unlist_changed,
+};
 pub use row::{Head, member_value};
 pub(crate) use runs::{created_at as counter_created_at, deleted as deleted_runs};
 pub use score::{

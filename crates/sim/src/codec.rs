@@ -8,6 +8,7 @@ use stator_core::encoded::Manifest;
 use stator_core::membership::MembershipMessage;
 use stator_core::protocol::message::{ReadResponse, ShardMessage};
 use stator_core::protocol::request::NewValue;
+use stator_core::protocol::snapshot::MemberQuery;
 use stator_core::strong::PaxosRequest;
 use stator_core::time::Instant;
 use stator_wire::frame::FrameReader;
@@ -102,6 +103,11 @@ fn clear_local_fields(message: &mut ShardMessage) {
         && let Some(members) = &mut body.members
     {
         members.region = None;
+    }
+    if let ShardMessage::Read { members: Some(query), .. } = message
+        && query.is_all()
+    {
+        *query = MemberQuery::All.into();
     }
 }
 

@@ -24,8 +24,8 @@ use crate::protocol::observe::Observation;
 use crate::protocol::request::{GetResponse, RequestError};
 use crate::protocol::snapshot::MemberQuery;
 use crate::quorum::QuorumSettings;
-use crate::ring::Ring;
 use crate::ring::transfer::Epoch;
+use crate::ring::{RegionId, Ring};
 use crate::routes::Route;
 use crate::time::Instant;
 
@@ -43,6 +43,13 @@ pub struct GetRequest {
     pub key: ObjectKey,
     pub members: Option<Arc<MemberQuery>>,
     pub quorum: QuorumSettings,
+}
+
+impl GetRequest {
+    /// The region to read from, unless it is this node's.
+    pub(super) fn region(&self) -> Option<RegionId> {
+        self.members.as_ref()?.region()
+    }
 }
 
 #[derive(Clone, Debug)]

@@ -9,7 +9,7 @@ use crate::protocol::request::{
     ClientRequestId, GetResponse, Operation, PutRequest, RequestError, Response,
 };
 use crate::quorum::{Level, QuorumSettings};
-use crate::ring::{Ring, RingVersion};
+use crate::ring::{RegionId, Ring, RingVersion};
 
 use super::Progress;
 use super::RequestInfo;
@@ -73,11 +73,13 @@ pub struct ExactDelete {
     pub client: ClientRequestId,
     /// The client's context, if it has sent one.
     pub context: Option<Context>,
-    /// The write if the next read gives no exact delete: a floor, or the command from an earlier read.
+    /// The write if the read gives no exact delete.
     pub fallback: PutRequest,
     /// Replaces the request's read quorum: `One` after too few primaries have responded, and `All` after those that did
     /// may have been behind the context.
     pub r: Option<Level>,
+    /// Set while the read goes to the context's region.
+    pub region: Option<RegionId>,
 }
 
 #[derive(Clone, Debug)]

@@ -2,6 +2,8 @@
 //!
 //! If starting a request fails, nothing has been sent.
 
+use std::sync::Arc;
+
 use crate::identity::NodeId;
 use crate::object::Generation;
 use crate::protocol::collect::CollectRound;
@@ -12,7 +14,7 @@ use crate::protocol::request::{
 use crate::quorum::QuorumMode;
 use crate::replica::Unreadable;
 use crate::ring::Ring;
-use crate::routes::Lookup;
+use crate::routes::{Lookup, Route};
 use crate::types;
 
 use super::DeleteRequest;
@@ -43,7 +45,11 @@ pub fn start_get(
         cx.replica.check_not_lost(&member).map_err(damaged)?;
     }
     let lookup = Lookup::new(&request.key, &request.quorum, ring);
-    let route = cx.routes.get(lookup, cx.view, cx.peers, cx.now.instant)?;
+    let now = cx.now.instant;
+    let route = match request.region() {
+        None => cx.routes.get(lookup, cx.view, cx.peers, now)?,
+        Some(region) => Arc::new(Route::choose(lookup, region, None, cx.view, cx.peers, now)?),
+    };
     if let GetOrigin::Client { client, with_context } = origin
         && let Some(check) = DigestCheck::start(info, client, with_context, &request, &route, cx)
     {

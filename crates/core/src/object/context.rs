@@ -12,6 +12,7 @@ pub use seal::{ContextKey, SealedContext, Sealer};
 
 use crate::identity::NodeId;
 use crate::object::{Cell, ConflictRule, ObjectState};
+use crate::ring::RegionId;
 use crate::time::Stamp;
 use crate::version::{Dot, VersionVector};
 
@@ -41,8 +42,8 @@ pub struct Context {
 /// The members that a read has returned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberList {
-    /// The read's collection round. A member's row can vanish only in a later one.
-    pub round: u64,
+    /// The region of the read.
+    pub region: RegionId,
     /// No write that the read has seen has a higher stamp.
     pub newest: Stamp,
     pub sources: MemberSources,

@@ -23,12 +23,13 @@ use crate::protocol::members::{IndexQuery, IndexResponse};
 use crate::protocol::snapshot::MemberQuery;
 use crate::quorum::{ImpossibleQuorum, QuorumSettings};
 use crate::ring::RegionId;
+use crate::ring::view::View;
 use crate::strong::{Refusal, Work};
 use crate::time::{Deadline, Stamp, WallTime};
 use crate::token::PartitionCount;
 use crate::token::{Partition, Token};
 use crate::types::{
-    Change, Command, Coverage, Head, Receipt, Removal, RemovalPlan, Seen, TypeError,
+    Change, Command, Coverage, Head, Receipt, Removal, RemovalPlan, Seen, TypeError, unlist_changed,
 };
 
 /// Identifies a request from this node's own APIs, so that the reply reaches the right connection.
@@ -427,11 +428,24 @@ impl GetResponse {
     }
 
     /// Plans the delete of the collection that was read.
-    pub fn plan_removal(&self, context: Option<&Context>, wall: WallTime) -> RemovalPlan {
+    pub fn plan_removal(
+        &self,
+        context: Option<&Context>,
+        view: &View,
+        wall: WallTime,
+    ) -> RemovalPlan {
         let Some(page) = self.member_rows() else { return RemovalPlan::Floor };
         let has_all_primaries = self.replicas.primaries >= self.replicas.existing;
-        let coverage = Coverage { sources: &self.member_sources, has_all_primaries };
+        let is_complete = has_all_primaries && view.distant_source(context).is_none();
+        let coverage = Coverage { sources: &self.member_sources, is_complete };
         Removal::plan(self.seen(), page, coverage, context, wall)
+    }
+
+    /// Drops the members that have changed from a context. This read must be from all primaries of the context's region.
+    pub fn unlist_changed(&self, context: &mut Context) {
+        if let (Some(listed), Some(page)) = (&mut context.members, self.member_rows()) {
+            unlist_changed(listed, &self.state, page);
+        }
     }
 
     /// Takes the member rows, each as the basis for a change.

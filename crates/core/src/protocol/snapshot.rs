@@ -9,6 +9,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 use crate::encoded::EncodedState;
 use crate::object::fields::{Reader, put_bytes, put_name, put_number};
 use crate::object::{DecodeError, Generation, ObjectDigest, ObjectKey};
+use crate::ring::RegionId;
 
 /// The most member rows in a snapshot, including the removed ones that await a collection round.
 pub const MAX_SNAPSHOT_ROWS: usize = 1024;
@@ -24,6 +25,8 @@ pub enum MemberQuery {
     Named(Vec<ObjectKey>),
     /// All rows. Only primaries have them.
     All,
+    /// All rows, from the primaries of another region. The wire carries it as [`Self::All`].
+    AllIn(RegionId),
 }
 
 impl MemberQuery {
@@ -36,8 +39,16 @@ impl MemberQuery {
     pub fn keys(&self) -> &[ObjectKey] {
         match self {
             Self::Named(keys) => keys,
-            Self::All => &[],
+            Self::All | Self::AllIn(_) => &[],
         }
+    }
+
+    pub const fn is_all(&self) -> bool {
+        !matches!(self, Self::Named(_))
+    }
+
+    pub(crate) const fn region(&self) -> Option<RegionId> {
+        if let Self::AllIn(region) = self { Some(*region) } else { None }
     }
 
     /// Moves the keys to their bucket's current generation.

@@ -14,6 +14,7 @@ use crate::feature::{DataFormat, Feature, PeerVersion, supports};
 use crate::identity::NodeId;
 use crate::lifecycle::Lifecycles;
 use crate::object::BucketName;
+use crate::object::context::Context;
 use crate::ring::transfer::{Epoch, MoveLevel, Placement, Transition};
 use crate::ring::{Member, Region, RegionId, Ring, RingVersion};
 use crate::time::{ClockOrigin, ClusterClock, EXPIRY_GRACE, MAX_CLOCK_SKEW, Now, WallTime};
@@ -156,6 +157,15 @@ impl View {
         let change = self.transition.as_deref().filter(|change| !change.is_marked_settled());
         self.ring.as_ref().is_some_and(|ring| ring.is_complete_in(region))
             && change.is_none_or(|change| change.from().is_complete_in(region))
+    }
+
+    /// The region in which a context's members were read, unless that is this node's, or has left.
+    pub fn distant_source(&self, context: Option<&Context>) -> Option<RegionId> {
+        let region = context?.members.as_ref()?.region;
+        let change = self.transition.as_deref().filter(|change| !change.is_marked_settled());
+        let has_data = self.ring.as_ref().is_some_and(|ring| ring.is_complete_in(region))
+            || change.is_some_and(|change| change.from().is_complete_in(region));
+        (region != self.region && has_data).then_some(region)
     }
 
     /// The ring, if this node may coordinate its clients' requests.

@@ -39,7 +39,12 @@ pub(super) fn deletes_members(put: &PutRequest) -> bool {
 
 /// The first read of an exact delete leaves half of the time to the next steps.
 fn read_deadline(delete: &ExactDelete) -> Deadline {
-    delete.info.deadline_after_eighths(if delete.r.is_none() { 4 } else { 6 })
+    let eighths = match (delete.r, delete.region) {
+        (None, _) => 4,
+        (_, Some(_)) => 5,
+        (_, None) => 6,
+    };
+    delete.info.deadline_after_eighths(eighths)
 }
 
 impl Shard {
@@ -70,7 +75,7 @@ impl Shard {
         if is_bulk || !is_collection {
             return self.write_delete(&info, client, fallback, env);
         }
-        let delete = ExactDelete { info, client, context: None, fallback, r: None };
+        let delete = ExactDelete { info, client, context: None, fallback, r: None, region: None };
         self.read_members(Box::new(delete), env);
     }
 
@@ -88,7 +93,7 @@ impl Shard {
             // The write reports what is wrong with it.
             return self.write_delete(&info, client, put, env);
         }
-        let delete = ExactDelete { info, client, context, fallback: put, r: None };
+        let delete = ExactDelete { info, client, context, fallback: put, r: None, region: None };
         self.read_members(Box::new(delete), env);
     }
 
@@ -104,7 +109,7 @@ impl Shard {
         let r = delete.r.or(quorum.r);
         let request = GetRequest {
             key: key.clone(),
-            members: Some(Arc::new(MemberQuery::All)),
+            members: Some(Arc::new(delete.region.map_or(MemberQuery::All, MemberQuery::AllIn))),
             // Otherwise a fallback could answer for a primary that is only slow.
             quorum: QuorumSettings { r, mode: Some(QuorumMode::Strict), ..*quorum },
         };
@@ -125,9 +130,16 @@ impl Shard {
         result: Result<Box<GetResponse>, ReadFailure>,
         env: &mut Env<'_>,
     ) {
+        if delete.region.take().is_some() {
+            if let (Ok(read), Some(context)) = (result, &mut delete.context) {
+                read.unlist_changed(context);
+            }
+            return self.read_members(delete, env);
+        }
+        let view = &self.shared.view;
         let has_time = read_deadline(&delete).remaining(env.now.instant) > MAX_BACKOFF;
         let plan = match result {
-            Ok(read) => read.plan_removal(delete.context.as_ref(), env.now.wall),
+            Ok(read) => read.plan_removal(delete.context.as_ref(), view, env.now.wall),
             Err(ReadFailure { error, is_transient: true }) if has_time => {
                 let ExactDelete { info, client, context, fallback: put, .. } = *delete;
                 let operation = match context {
@@ -155,7 +167,9 @@ impl Shard {
                 delete.fallback.value = NewValue::Command(Box::new(removal.into_command()));
                 delete.fallback
             }
-            RemovalPlan::Behind { .. } if delete.r != Some(Level::All) => {
+            RemovalPlan::Behind { is_floor_safe } if delete.r != Some(Level::All) => {
+                delete.region =
+                    view.distant_source(delete.context.as_ref()).filter(|_| !is_floor_safe);
                 delete.r = Some(Level::All);
                 return self.read_members(delete, env);
             }

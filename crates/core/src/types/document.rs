@@ -143,7 +143,7 @@ pub enum TypeError {
     )]
     Full,
     /// The minting replica can't decide from its own copy, or has no value whose expiry it could renew.
-    #[error("the replicas differ: read the object, and try again")]
+    #[error("the replicas differ: try again shortly")]
     Unsure,
     /// The request is invalid, for the given reason.
     #[error("{0}")]

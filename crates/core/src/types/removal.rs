@@ -4,7 +4,6 @@
 //! only the fallback: for a large collection, and for a head with several types.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use xxhash_rust::xxh3::Xxh3;
 
@@ -12,6 +11,7 @@ use super::row::Row;
 use super::{Change, Command, Deletion, Edit, Head, MAX_SMALL_MEMBERS, Seen, member_value};
 use crate::object::context::{Context, MemberFingerprint, MemberList, MemberSources};
 use crate::object::{Cell, ConflictRule, Container, Entry, ObjectKey, ObjectState};
+use crate::ring::RegionId;
 use crate::time::{Stamp, WallTime};
 
 /// The longest name in a small collection. A nearly full disk has no room for removals with longer keys.
@@ -22,14 +22,19 @@ const MAX_SMALL_NAME_BYTES: usize = 1024;
 const MAX_ROWS: usize = 4096;
 const MAX_KEY_BYTES: usize = 4 << 20;
 
-/// How long the rows of a collection may trail its head, while all replicas are connected.
-const MAX_ROW_LAG: Duration = Duration::from_mins(5);
-
 /// The replicas that a delete has read.
 #[derive(Clone, Copy, Debug)]
 pub struct Coverage<'a> {
     pub sources: &'a MemberSources,
-    pub has_all_primaries: bool,
+    /// Whether they include all primaries of the context's region.
+    pub is_complete: bool,
+}
+
+impl Coverage<'_> {
+    /// Whether the read has all writes that the context has seen. The head can't tell, since it may arrive ahead of its rows.
+    fn covers(self, listed: &MemberList) -> bool {
+        self.is_complete || self.sources.covers(&listed.sources)
+    }
 }
 
 /// The rows of a collection that a delete has read.
@@ -103,7 +108,7 @@ impl Removal {
         }
         let listed = context.and_then(|context| context.members.as_ref());
         if let Some(listed) = listed
-            && !has_caught_up(coverage, removal.head.round, listed, wall)
+            && !coverage.covers(listed)
             && has_unexplained_member(page.clone(), floor, listed)
         {
             return RemovalPlan::Behind { is_floor_safe: false };
@@ -167,8 +172,8 @@ pub fn last_exact_delete(head: &ObjectState) -> Option<Stamp> {
 /// The members for the context of a read, or `None` unless it is a small collection in a bucket with siblings.
 pub fn list_members<'a>(
     row: &ObjectState,
-    round: u64,
     page: impl Iterator<Item = (&'a ObjectKey, &'a ObjectState)> + Clone,
+    region: RegionId,
     sources: &MemberSources,
     context_stamp: Stamp,
     wall: WallTime,
@@ -182,14 +187,19 @@ pub fn list_members<'a>(
     let newest = members.clone().map(|(_, row)| row.newest_stamp()).fold(context_stamp, Stamp::max);
     let mut members: Vec<_> = members.map(|(key, row)| fingerprint(key, row, head.floor)).collect();
     members.sort_unstable();
-    Some(MemberList { round, newest, sources: sources.clone(), members: members.into() })
+    Some(MemberList { region, newest, sources: sources.clone(), members: members.into() })
 }
 
-/// Whether a read has all writes that the context has seen. The head can't tell, since it may arrive ahead of its rows.
-fn has_caught_up(coverage: Coverage<'_>, round: u64, listed: &MemberList, wall: WallTime) -> bool {
-    // The context's sources may be former owners, or in another region. A round begins only while all owners are connected.
-    let has_settled = round > listed.round && listed.newest.wall().after(MAX_ROW_LAG) <= wall;
-    coverage.sources.covers(&listed.sources) || coverage.has_all_primaries && has_settled
+/// Drops the members that match no row from a context's list. The rows must come from all primaries of its region.
+pub fn unlist_changed<'a>(
+    listed: &mut MemberList,
+    head: &ObjectState,
+    page: impl Iterator<Item = (&'a ObjectKey, &'a ObjectState)>,
+) {
+    let floor = Head::floor_of(head);
+    let rows: BTreeSet<_> = page.map(|(key, row)| fingerprint(key, row, floor)).collect();
+    listed.members =
+        listed.members.iter().copied().filter(|member| rows.contains(member)).collect();
 }
 
 /// Whether a listed member matches no row, and shows no sign of a later write or delete.

@@ -203,7 +203,7 @@ impl InputGuard {
     #[inline]
     fn is_probe(&self, operation: &Operation, timeout: Duration) -> bool {
         matches!(operation, Operation::Get { members: Some(members), quorum, .. }
-            if matches!(**members, MemberQuery::All)
+            if members.is_all()
                 && quorum.mode == Some(QuorumMode::Strict)
                 && timeout <= self.request_timeout / PROBE_SHARE)
     }

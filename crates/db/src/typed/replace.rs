@@ -145,10 +145,14 @@ impl<'a> Replacement<'a> {
         let scope = self.db.budget.scope();
         let reader = self.db.with_budget(&scope);
         let mut read = self.read(&reader, None).await?;
-        let mut plan = self.plan(&read);
-        if matches!(plan, RemovalPlan::Behind { .. }) {
+        let mut plan = self.plan(&read, self.seen.as_ref());
+        if let RemovalPlan::Behind { is_floor_safe } = plan {
+            let mut context = self.seen.clone();
+            if let Some(context) = context.as_mut().filter(|_| !is_floor_safe) {
+                self.unlist_changed(&reader, context).await;
+            }
             read = self.read(&reader, Some(Level::All)).await?;
-            plan = self.plan(&read);
+            plan = self.plan(&read, context.as_ref());
         }
         if matches!(plan, RemovalPlan::Behind { is_floor_safe: false }) {
             return Err(TypeError::Unsure.into());
@@ -169,22 +173,39 @@ impl<'a> Replacement<'a> {
         let may_ask_fewer = r.is_some() || db.uses_fallbacks(self.key.bucket());
         let reader = if may_ask_fewer { db.probe() } else { db.clone() };
         let lists_members = self.seen.as_ref().is_some_and(|seen| seen.members.is_some());
-        match self.read_members(&reader, r).await {
+        match self.read_members(&reader, r, MemberQuery::All).await {
             Err(error) if !may_ask_fewer || !error.is_unavailable() => Err(error),
             Err(_) if !lists_members => db.get_row(self.key.clone()).await,
-            Err(_) => self.read_members(&db.before_write(), r.or(Some(Level::One))).await,
+            Err(_) => {
+                self.read_members(&db.before_write(), r.or(Some(Level::One)), MemberQuery::All)
+                    .await
+            }
             result => result,
         }
     }
 
-    async fn read_members(&self, db: &Db<'_>, r: Option<Level>) -> Result<GetResponse, Error> {
-        let r = r.or(db.quorum.r);
-        let strict = QuorumSettings { r, mode: Some(QuorumMode::Strict), ..db.quorum };
-        db.clone().with_quorum(strict).get_rows(self.key.clone(), Some(MemberQuery::All)).await
+    /// Asks the context's region which members have changed, if that is another one.
+    async fn unlist_changed(&self, db: &Db<'_>, context: &mut Context) {
+        let Some(region) = db.node.view().distant_source(Some(context)) else { return };
+        let query = MemberQuery::AllIn(region);
+        if let Ok(read) = self.read_members(&db.probe(), Some(Level::All), query).await {
+            read.unlist_changed(context);
+        }
     }
 
-    fn plan(&self, read: &GetResponse) -> RemovalPlan {
-        read.plan_removal(self.seen.as_ref(), self.db.now())
+    async fn read_members(
+        &self,
+        db: &Db<'_>,
+        r: Option<Level>,
+        query: MemberQuery,
+    ) -> Result<GetResponse, Error> {
+        let r = r.or(db.quorum.r);
+        let strict = QuorumSettings { r, mode: Some(QuorumMode::Strict), ..db.quorum };
+        db.clone().with_quorum(strict).get_rows(self.key.clone(), Some(query)).await
+    }
+
+    fn plan(&self, read: &GetResponse, context: Option<&Context>) -> RemovalPlan {
+        read.plan_removal(context, &self.db.node.view(), self.db.now())
     }
 
     /// Returns `None` if the caller must set the floor.

@@ -7,6 +7,7 @@ use stator_core::identity::NodeId;
 use stator_core::protocol::effect::Effect;
 use stator_core::protocol::message::{Purpose, ShardMessage};
 use stator_core::protocol::request::PutResponse;
+use stator_core::protocol::snapshot::MemberQuery;
 use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::ring::{Ring, StagedChange};
 use stator_core::version::VersionVector;
@@ -255,6 +256,12 @@ impl World {
             let Effect::Send { to, message } = effect else { continue };
             let is_distant = |peer: NodeId| self.layout.site_of(peer) != self.layout.sites[node];
             let kind = match message {
+                // A checkout asks the region of its context which members have changed.
+                ShardMessage::Read { members: Some(query), .. }
+                    if matches!(**query, MemberQuery::AllIn(_)) =>
+                {
+                    continue;
+                }
                 ShardMessage::Read { key, .. } if !key.bucket().is_strong() => "a read",
                 ShardMessage::List { body, .. }
                     if !body.bucket.is_strong() && body.quorum.region_confirms.is_none() =>

@@ -10,8 +10,7 @@ use crate::coordinator::read_repair::{ReadRepair, ReadSummary};
 use crate::coordinator::tally::Role;
 use crate::encoded::EncodedState;
 use crate::identity::NodeId;
-use crate::object::context::Context;
-use crate::object::context::MemberSources;
+use crate::object::context::{Context, MemberSources};
 use crate::object::{ObjectDigest, ObjectKey, ObjectState};
 use crate::peers::budget::Foreground;
 use crate::protocol::effect::Effect;
@@ -85,8 +84,8 @@ impl Get {
             {
                 context.members = list_members(
                     &response.state,
-                    response.round.0,
                     page,
+                    cx.view.region,
                     &response.member_sources,
                     context.stamp,
                     cx.now.wall,

@@ -29,8 +29,10 @@ impl Get {
         let info = RequestInfo { id, ..self.info };
         let required = self.required_epoch.filter(|required| required.ring <= ring.version);
         let lookup = Lookup::new(&self.key, &self.quorum, ring);
-        let route = Arc::new(Route::choose(lookup, required, cx.view, cx.peers, cx.now.instant)?);
-        Ok(Self::start(info, self.to_request(), &route, self.min_round, cx))
+        let request = self.to_request();
+        let region = request.region().unwrap_or(cx.view.region);
+        let route = Route::choose(lookup, region, required, cx.view, cx.peers, cx.now.instant)?;
+        Ok(Self::start(info, request, &Arc::new(route), self.min_round, cx))
     }
 
     /// Restarts the get if the new view has the ring that it was waiting for.

@@ -34,11 +34,11 @@ impl Get {
         // A single primary may have missed the delete that a fallback shows in the head.
         let has_primaries = primaries >= self.tally.thresholds().total
             || primaries > 0 && !Head::from_state(&response.state).is_deleted;
-        if (*query != MemberQuery::All || has_primaries)
+        if (!query.is_all() || has_primaries)
             && snapshots().all(|snapshot| snapshot.members.is_some())
         {
             response.members = Some(merge_members(snapshots(), query).map_err(damaged)?);
-            if *query == MemberQuery::All {
+            if query.is_all() {
                 response.member_sources = self.member_sources();
             }
         }
@@ -76,7 +76,9 @@ fn merge_members<'a>(
     }
     match query {
         MemberQuery::Named(keys) => keys.iter().map(|key| to_entry(key, rows.get(key))).collect(),
-        MemberQuery::All => rows.iter().map(|(key, state)| to_entry(key, Some(state))).collect(),
+        MemberQuery::All | MemberQuery::AllIn(_) => {
+            rows.iter().map(|(key, state)| to_entry(key, Some(state))).collect()
+        }
     }
 }
 

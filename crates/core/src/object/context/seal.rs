@@ -4,7 +4,7 @@
 //! sealed  = format (1 byte, 1 or 2) key id (1 byte) payload mac (16 bytes)
 //! payload = stamp: 8 bytes, version vector (as in an object's encoding),
 //!           count, count × (actor: 8 bytes, counter), and a byte 1 for a typed object;
-//!           in format 2 also round, stamp: 8 bytes, a byte 1 or 0 for whether the sources agreed,
+//!           in format 2 also region, stamp: 8 bytes, a byte 1 or 0 for whether the sources agreed,
 //!           count, count × (source: 8 bytes), count, count × (fingerprint: 8 bytes)
 //! mac     = BLAKE3 keyed, cut to 16 bytes, over bucket length, bucket, key length, key,
 //!           format, key id and payload
@@ -19,6 +19,7 @@ use super::{Context, ContextError, MemberFingerprint, MemberList, MemberSources}
 use crate::identity::{ActorId, ClusterId, NodeId};
 use crate::object::fields::{Reader, put_number, put_vector};
 use crate::object::{ObjectKey, hash_with_name};
+use crate::ring::RegionId;
 use crate::time::Stamp;
 use crate::version::Dot;
 
@@ -131,9 +132,9 @@ impl Unsealed {
         if context.is_typed {
             out.put_u8(1);
         }
-        if let Some(MemberList { round, newest, sources, members }) = &context.members {
+        if let Some(MemberList { region, newest, sources, members }) = &context.members {
             assert!(context.is_typed, "only a collection has members");
-            put_number(&mut out, *round);
+            put_number(&mut out, region.0.into());
             out.put_u64(newest.to_bits());
             out.put_u8(sources.is_unanimous.into());
             put_number(&mut out, sources.nodes.len() as u64);
@@ -222,7 +223,7 @@ fn parse(format: u8, payload: Bytes) -> Option<Context> {
 }
 
 fn parse_members(mut reader: Reader) -> Option<MemberList> {
-    let round = reader.number().ok()?;
+    let region = RegionId(reader.number().ok()?.try_into().ok()?);
     let newest = Stamp::from_bits(reader.fixed_u64().ok()?);
     let is_unanimous = reader.flag().ok()?;
     let count = reader.count(size_of::<NodeId>()).ok()?;
@@ -235,7 +236,7 @@ fn parse_members(mut reader: Reader) -> Option<MemberList> {
         return None;
     }
     let members = members.iter().copied().map(parse_fingerprint).collect();
-    Some(MemberList { round, newest, sources, members })
+    Some(MemberList { region, newest, sources, members })
 }
 
 const fn parse_fingerprint(bytes: [u8; MemberFingerprint::LEN]) -> MemberFingerprint {

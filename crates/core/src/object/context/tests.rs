@@ -34,12 +34,12 @@ fn context() -> impl Strategy<Value = Context> {
 proptest! {
     #[test]
     fn sealed_context_keeps_its_member_list(
-        context in context(), round: u64, newest: u64, nodes: Vec<u64>, is_unanimous: bool,
+        context in context(), region: u32, newest: u64, nodes: Vec<u64>, is_unanimous: bool,
         members: Vec<([u8; 3], [u8; 5])>,
     ) {
         let fingerprint = |(name_hash, row_hash)| MemberFingerprint { name_hash, row_hash };
         let members = Some(MemberList {
-            round,
+            region: RegionId(region),
             newest: Stamp::from_bits(newest),
             sources: MemberSources { nodes: nodes.into_iter().map(NodeId::new).collect(), is_unanimous },
             members: members.into_iter().map(fingerprint).collect(),

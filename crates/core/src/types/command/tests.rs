@@ -60,7 +60,7 @@ impl Rows {
     fn delete(&self) -> Command {
         let keys = NAMES.map(field_key);
         let head = Seen { state: self.0[0].clone(), ..Seen::default() };
-        let coverage = Coverage { sources: &MemberSources::default(), has_all_primaries: true };
+        let coverage = Coverage { sources: &MemberSources::default(), is_complete: true };
         let plan = Removal::plan(head, keys.iter().zip(&self.0[1..]), coverage, None, NOW);
         let RemovalPlan::Exact(removal) = plan else { panic!("the map is small") };
         removal.into_command()

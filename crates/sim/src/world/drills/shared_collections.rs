@@ -17,6 +17,7 @@ use stator_redis::database;
 use super::failing_node::FailingNode;
 use super::old_input::pipeline;
 use super::regions::run_regions;
+use super::slow_links::load;
 use super::{Drill, SimulatedNode, add, durable_object, in_field, key, run_drill, run_drill_on};
 use crate::network::Direction;
 use crate::release::Release;
@@ -719,15 +720,55 @@ fn checkout_needs_no_third_replica_after_an_item_was_removed_and_collected() {
 
 #[test]
 fn old_checkout_succeeds_in_another_region() {
+    for (mutation, rest) in checkouts() {
+        run_regions(&[3, 3], |drill| {
+            let cart = key("default", "cart");
+            let context = read_before_a_collection(drill, &cart);
+            assert_eq!(check_out(drill, 3, &cart, mutation.clone(), context), Ok(()));
+            assert_eq!(drill.get(3, &cart).as_deref(), Ok(rest));
+        });
+    }
+}
+
+#[test]
+fn checkout_in_a_region_that_catches_up_leaves_no_ordered_item() {
     run_regions(&[3, 3], |drill| {
-        let cart = key("default", "cart");
-        let context = read_before_a_collection(drill, &cart);
-        // This region can't tell whether the pear was removed or hasn't arrived yet.
-        let outcome = check_out(drill, 3, &cart, Mutation::Delete, context.clone());
-        assert_eq!(outcome, Err(Outcome::Refused));
-        drill.wait(200);
-        assert_eq!(check_out(drill, 3, &cart, Mutation::Delete, context), Ok(()));
-        assert_eq!(drill.get(3, &cart).as_deref(), Ok(""));
+        // This tombstone makes a collection round begin as soon as the cut ends.
+        let session = key("default", "session");
+        drill.set(0, &session, "ann", Expiry::Never);
+        drill.wait(2);
+        drill.split(&[3, 4, 5], 400);
+        assert_eq!(drill.write(0, &session, Mutation::Delete), Ok(()));
+        let carts: Vec<_> = (0..8).map(|number| key("default", format!("cart {number}"))).collect();
+        let mut orders = Vec::new();
+        for cart in &carts {
+            drill.update(0, cart, insert("pear"), Expiry::Never);
+            orders.push((cart, context_from_all(drill, cart)));
+        }
+        load(drill, 0..600);
+        drill.world.network.region_bandwidth = Some(125_000);
+        drill.wait(360);
+        // A later item carries each head ahead of the pear's row.
+        while !drill.stores(3, &carts[0]) {
+            for cart in &carts {
+                drill.update(0, cart, insert("kiwi"), Expiry::Never);
+            }
+            drill.wait(1);
+        }
+        let mut refusals = 0;
+        while !orders.is_empty() {
+            drill.wait(2);
+            orders.retain(|(cart, context)| {
+                check_out(drill, 3, cart, Mutation::Delete, context.clone()).is_err()
+            });
+            refusals += orders.len();
+            assert!(refusals < 2_000, "the checkouts stay refused");
+        }
+        drill.wait(120);
+        for cart in &carts {
+            assert_eq!(drill.get(0, cart).as_deref(), Ok(r#"["kiwi"]"#), "{cart}");
+        }
+        assert!(refusals > 0, "the rows have arrived too early");
     });
 }
 

@@ -19,7 +19,7 @@ fn bulk_key(number: usize) -> ObjectKey {
 }
 
 /// Stores values in the first region, much faster than the link carries them.
-fn load(drill: &mut Drill, numbers: Range<usize>) {
+pub(super) fn load(drill: &mut Drill, numbers: Range<usize>) {
     for number in numbers {
         let value = vec![b'v'; VALUE_BYTES].into();
         let put = drill
