@@ -37,7 +37,7 @@ use crate::step::StepContext;
 use crate::time::{Deadline, Instant, Now};
 
 pub use machine::{
-    DeleteRequest, ExactDelete, GetOrigin, Machine, QueueId, ReadFailure, Reader, Step,
+    DeleteRead, DeleteRequest, ExactDelete, GetOrigin, Machine, QueueId, ReadFailure, Reader, Step,
 };
 pub use put::regions::{distant_regions, region_confirms};
 use tally::Tally;

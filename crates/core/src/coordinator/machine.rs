@@ -8,7 +8,7 @@ use crate::protocol::message::RequestId;
 use crate::protocol::request::{
     ClientRequestId, GetResponse, Operation, PutRequest, RequestError, Response,
 };
-use crate::quorum::{Level, QuorumSettings};
+use crate::quorum::QuorumSettings;
 use crate::ring::{RegionId, Ring, RingVersion};
 
 use super::Progress;
@@ -75,11 +75,21 @@ pub struct ExactDelete {
     pub context: Option<Context>,
     /// The write if the read gives no exact delete.
     pub fallback: PutRequest,
-    /// Replaces the request's read quorum: `One` after too few primaries have responded, and `All` after those that did
-    /// may have been behind the context.
-    pub r: Option<Level>,
-    /// Set while the read goes to the context's region.
-    pub region: Option<RegionId>,
+    pub read: DeleteRead,
+}
+
+/// The read that an [`ExactDelete`] waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DeleteRead {
+    Quorum,
+    /// Too few primaries have responded.
+    OnePrimary,
+    /// Those that responded may be behind the context.
+    AllPrimaries,
+    /// The same, but the context is from this other region.
+    Region(RegionId),
+    /// The quorum again, after that region.
+    Repeat,
 }
 
 #[derive(Clone, Debug)]

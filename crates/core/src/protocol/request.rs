@@ -443,8 +443,8 @@ impl GetResponse {
 
     /// Drops the members that have changed from a context. This read must be from all primaries of the context's region.
     pub fn unlist_changed(&self, context: &mut Context) {
-        if let (Some(listed), Some(page)) = (&mut context.members, self.member_rows()) {
-            unlist_changed(listed, &self.state, page);
+        if let Some(page) = self.member_rows() {
+            unlist_changed(context, &self.state, page);
         }
     }
 

@@ -15,7 +15,7 @@ use crate::coordinator::get::GetRequest;
 use crate::coordinator::postponed::{MAX_BACKOFF, Postponed, PostponedRequest};
 use crate::coordinator::start::start_get;
 use crate::coordinator::{
-    DeleteRequest, ExactDelete, GetOrigin, PutOrigin, ReadFailure, Reader, RequestInfo,
+    DeleteRead, DeleteRequest, ExactDelete, GetOrigin, PutOrigin, ReadFailure, Reader, RequestInfo,
 };
 use crate::feature::DataFormat;
 use crate::object::ConflictRule;
@@ -39,10 +39,10 @@ pub(super) fn deletes_members(put: &PutRequest) -> bool {
 
 /// The first read of an exact delete leaves half of the time to the next steps.
 fn read_deadline(delete: &ExactDelete) -> Deadline {
-    let eighths = match (delete.r, delete.region) {
-        (None, _) => 4,
-        (_, Some(_)) => 5,
-        (_, None) => 6,
+    let eighths = match delete.read {
+        DeleteRead::Quorum => 4,
+        DeleteRead::Region(_) => 5,
+        DeleteRead::OnePrimary | DeleteRead::AllPrimaries | DeleteRead::Repeat => 6,
     };
     delete.info.deadline_after_eighths(eighths)
 }
@@ -75,7 +75,8 @@ impl Shard {
         if is_bulk || !is_collection {
             return self.write_delete(&info, client, fallback, env);
         }
-        let delete = ExactDelete { info, client, context: None, fallback, r: None, region: None };
+        let delete =
+            ExactDelete { info, client, context: None, fallback, read: DeleteRead::Quorum };
         self.read_members(Box::new(delete), env);
     }
 
@@ -93,7 +94,7 @@ impl Shard {
             // The write reports what is wrong with it.
             return self.write_delete(&info, client, put, env);
         }
-        let delete = ExactDelete { info, client, context, fallback: put, r: None, region: None };
+        let delete = ExactDelete { info, client, context, fallback: put, read: DeleteRead::Quorum };
         self.read_members(Box::new(delete), env);
     }
 
@@ -106,10 +107,15 @@ impl Shard {
             return self.write_delete(&delete.info, delete.client, delete.fallback, env);
         }
         let PutRequest { key, quorum, .. } = &delete.fallback;
-        let r = delete.r.or(quorum.r);
+        let (r, query) = match delete.read {
+            DeleteRead::Quorum | DeleteRead::Repeat => (quorum.r, MemberQuery::All),
+            DeleteRead::OnePrimary => (Some(Level::One), MemberQuery::All),
+            DeleteRead::AllPrimaries => (Some(Level::All), MemberQuery::All),
+            DeleteRead::Region(region) => (Some(Level::All), MemberQuery::AllIn(region)),
+        };
         let request = GetRequest {
             key: key.clone(),
-            members: Some(Arc::new(delete.region.map_or(MemberQuery::All, MemberQuery::AllIn))),
+            members: Some(Arc::new(query)),
             // Otherwise a fallback could answer for a primary that is only slow.
             quorum: QuorumSettings { r, mode: Some(QuorumMode::Strict), ..*quorum },
         };
@@ -130,10 +136,11 @@ impl Shard {
         result: Result<Box<GetResponse>, ReadFailure>,
         env: &mut Env<'_>,
     ) {
-        if delete.region.take().is_some() {
+        if let DeleteRead::Region(_) = delete.read {
             if let (Ok(read), Some(context)) = (result, &mut delete.context) {
                 read.unlist_changed(context);
             }
+            delete.read = DeleteRead::Repeat;
             return self.read_members(delete, env);
         }
         let view = &self.shared.view;
@@ -153,8 +160,8 @@ impl Shard {
             Err(ReadFailure { error, .. })
                 if delete.context.is_some() && !matches!(error, RequestError::Damaged(_)) =>
             {
-                if delete.r.is_none() && error.is_unavailable() {
-                    delete.r = Some(Level::One);
+                if delete.read == DeleteRead::Quorum && error.is_unavailable() {
+                    delete.read = DeleteRead::OnePrimary;
                     return self.read_members(delete, env);
                 }
                 let origin = PutOrigin::Client(delete.client);
@@ -167,17 +174,18 @@ impl Shard {
                 delete.fallback.value = NewValue::Command(Box::new(removal.into_command()));
                 delete.fallback
             }
-            RemovalPlan::Behind { is_floor_safe } if delete.r != Some(Level::All) => {
-                delete.region =
-                    view.distant_source(delete.context.as_ref()).filter(|_| !is_floor_safe);
-                delete.r = Some(Level::All);
+            RemovalPlan::Behind
+                if matches!(delete.read, DeleteRead::Quorum | DeleteRead::OnePrimary) =>
+            {
+                let region = view.distant_source(delete.context.as_ref());
+                delete.read = region.map_or(DeleteRead::AllPrimaries, DeleteRead::Region);
                 return self.read_members(delete, env);
             }
-            RemovalPlan::Behind { is_floor_safe: false } => {
+            RemovalPlan::Behind => {
                 let origin = PutOrigin::Client(delete.client);
                 return origin.reply(Err(TypeError::Unsure.into()), &mut self.shared.context(env));
             }
-            RemovalPlan::Behind { .. } | RemovalPlan::Floor => delete.fallback,
+            RemovalPlan::Floor => delete.fallback,
         };
         self.write_delete(&delete.info, delete.client, put, env);
     }

@@ -54,10 +54,7 @@ pub struct Removal {
 pub enum RemovalPlan {
     Exact(Box<Removal>),
     /// The context may have seen writes that the read has missed. Its fingerprints can't remove those.
-    Behind {
-        /// Whether the context's floor would spare all members that it doesn't list.
-        is_floor_safe: bool,
-    },
+    Behind,
     Floor,
 }
 
@@ -90,15 +87,16 @@ impl Removal {
         context: Option<&Context>,
         wall: WallTime,
     ) -> RemovalPlan {
-        if context.is_some_and(|context| context.members.is_none()) {
+        let listed = context.and_then(|context| context.members.as_ref());
+        if context.is_some() && listed.is_none() {
             return RemovalPlan::Floor;
         }
-        if let Some(context) = context
-            && !head.state.vector().includes(&context.vector)
-        {
-            return RemovalPlan::Behind {
-                is_floor_safe: is_floor_safe(&head.state, page, context),
-            };
+        // If the read covers the context's, any write that it lacks was replaced or collected.
+        let unconfirmed = listed.filter(|listed| !coverage.covers(listed));
+        let lacks_head =
+            context.is_some_and(|context| !head.state.vector().includes(&context.vector));
+        if unconfirmed.is_some() && lacks_head {
+            return RemovalPlan::Behind;
         }
         let Some(mut removal) = Self::new(head, wall) else { return RemovalPlan::Floor };
         let container = removal.deletion.container;
@@ -106,12 +104,8 @@ impl Removal {
         if !is_small(live_members(page.clone(), container, floor)) {
             return RemovalPlan::Floor;
         }
-        let listed = context.and_then(|context| context.members.as_ref());
-        if let Some(listed) = listed
-            && !coverage.covers(listed)
-            && has_unexplained_member(page.clone(), floor, listed)
-        {
-            return RemovalPlan::Behind { is_floor_safe: false };
+        if unconfirmed.is_some_and(|listed| has_unexplained_member(page.clone(), floor, listed)) {
+            return RemovalPlan::Behind;
         }
         for (key, row) in page {
             let has_changed = listed.is_some_and(|listed| {
@@ -190,16 +184,19 @@ pub fn list_members<'a>(
     Some(MemberList { region, newest, sources: sources.clone(), members: members.into() })
 }
 
-/// Drops the members that match no row from a context's list. The rows must come from all primaries of its region.
+/// Drops the members that have changed from a context, and the writers that a round has pruned from its head. The rows must
+/// come from all primaries of the context's region.
 pub fn unlist_changed<'a>(
-    listed: &mut MemberList,
+    context: &mut Context,
     head: &ObjectState,
     page: impl Iterator<Item = (&'a ObjectKey, &'a ObjectState)>,
 ) {
+    let Some(listed) = &mut context.members else { return };
     let floor = Head::floor_of(head);
     let rows: BTreeSet<_> = page.map(|(key, row)| fingerprint(key, row, floor)).collect();
     listed.members =
         listed.members.iter().copied().filter(|member| rows.contains(member)).collect();
+    context.vector.retain(|actor| head.vector().get(actor) > 0);
 }
 
 /// Whether a listed member matches no row, and shows no sign of a later write or delete.
@@ -225,23 +222,6 @@ fn has_unexplained_member<'a>(
         unchanged.contains(member) || written_since.contains(&member.name_hash)
     };
     !listed.members.iter().all(is_explained)
-}
-
-/// For example, a cart is read in one region and deleted in another, which is cut off and has an older item of its own.
-fn is_floor_safe<'a>(
-    head: &ObjectState,
-    page: impl Iterator<Item = (&'a ObjectKey, &'a ObjectState)> + Clone,
-    context: &Context,
-) -> bool {
-    let head = Head::from_state(head);
-    let Some(container) = head.stored_container() else { return true };
-    let listed = context.members.as_ref();
-    live_members(page, container, head.floor).all(|(key, row)| {
-        listed.is_some_and(|listed| listed.contains(fingerprint(key, row, head.floor)))
-            || Row::new(row, Some(head.floor))
-                .live_entries()
-                .all(|entry| entry.since > context.stamp)
-    })
 }
 
 fn is_live(key: &ObjectKey, row: &ObjectState, container: Container, floor: Stamp) -> bool {

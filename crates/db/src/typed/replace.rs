@@ -146,15 +146,21 @@ impl<'a> Replacement<'a> {
         let reader = self.db.with_budget(&scope);
         let mut read = self.read(&reader, None).await?;
         let mut plan = self.plan(&read, self.seen.as_ref());
-        if let RemovalPlan::Behind { is_floor_safe } = plan {
-            let mut context = self.seen.clone();
-            if let Some(context) = context.as_mut().filter(|_| !is_floor_safe) {
-                self.unlist_changed(&reader, context).await;
+        if matches!(plan, RemovalPlan::Behind)
+            && let Some(mut context) = self.seen.clone()
+        {
+            let region = self.db.node.view().distant_source(Some(&context));
+            if let Some(region) = region {
+                let query = MemberQuery::AllIn(region);
+                if let Ok(read) = self.read_members(&reader.probe(), Some(Level::All), query).await
+                {
+                    read.unlist_changed(&mut context);
+                }
             }
-            read = self.read(&reader, Some(Level::All)).await?;
-            plan = self.plan(&read, context.as_ref());
+            read = self.read(&reader, region.is_none().then_some(Level::All)).await?;
+            plan = self.plan(&read, Some(&context));
         }
-        if matches!(plan, RemovalPlan::Behind { is_floor_safe: false }) {
+        if matches!(plan, RemovalPlan::Behind) {
             return Err(TypeError::Unsure.into());
         }
         let Some(old) = self.choose(&read, plan) else { return Ok(None) };
@@ -181,15 +187,6 @@ impl<'a> Replacement<'a> {
                     .await
             }
             result => result,
-        }
-    }
-
-    /// Asks the context's region which members have changed, if that is another one.
-    async fn unlist_changed(&self, db: &Db<'_>, context: &mut Context) {
-        let Some(region) = db.node.view().distant_source(Some(context)) else { return };
-        let query = MemberQuery::AllIn(region);
-        if let Ok(read) = self.read_members(&db.probe(), Some(Level::All), query).await {
-            read.unlist_changed(context);
         }
     }
 

@@ -49,7 +49,7 @@ pub(super) enum Pattern {
 pub(super) enum Conditions {
     /// No fault, and one region.
     Healthy,
-    /// One region, whose disks were neither full nor damaged. A checkout needs no floor there.
+    /// No disk was full or damaged, so a checkout needs no floor.
     SoundDisks,
     Any,
 }
@@ -309,16 +309,9 @@ impl World {
 
     pub(super) fn check_ledger(&mut self) {
         let causes = [FaultKind::DiskFull, FaultKind::CorruptObject, FaultKind::DamagedBlock];
-        let needs_floors = self
-            .faults
-            .counts()
-            .iter()
-            .any(|(kind, count)| *count > 0 && (causes.contains(kind) || kind.needs_regions()));
-        let conditions = if needs_floors || self.layout.ring.has_several_regions() {
-            Conditions::Any
-        } else {
-            Conditions::SoundDisks
-        };
+        let needs_floors =
+            self.faults.counts().iter().any(|(kind, count)| *count > 0 && causes.contains(kind));
+        let conditions = if needs_floors { Conditions::Any } else { Conditions::SoundDisks };
         for episode in self.ledger.take().into_iter().flat_map(|ledger| ledger.episodes) {
             self.stats.episodes_checked += 1;
             let violation = self.check_episode(&episode, conditions);

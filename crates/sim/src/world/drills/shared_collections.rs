@@ -577,9 +577,9 @@ fn checkout_beyond_a_cut_is_refused_instead_of_removing_an_unread_item() {
     });
 }
 
-fn put_fig() -> Mutation {
+fn put_typed(text: &'static str) -> Mutation {
     let metadata = Metadata { content_type: json::MEDIA_TYPE.into(), ..Metadata::default() };
-    Mutation::Put(Value { bytes: r#"["fig"]"#.into(), metadata }, Expiry::Never)
+    Mutation::Put(Value { bytes: text.into(), metadata }, Expiry::Never)
 }
 
 fn check_out(
@@ -597,7 +597,7 @@ fn check_out(
 
 /// Each way to check out, with the cart that it leaves.
 fn checkouts() -> [(Mutation, &'static str); 2] {
-    [(Mutation::Delete, ""), (put_fig(), r#"["fig"]"#)]
+    [(Mutation::Delete, ""), (put_typed(r#"["fig"]"#), r#"["fig"]"#)]
 }
 
 fn numbered_items(numbers: std::ops::Range<u32>, are_inserted: bool) -> Update {
@@ -770,6 +770,59 @@ fn checkout_in_a_region_that_catches_up_leaves_no_ordered_item() {
         }
         assert!(refusals > 0, "the rows have arrived too early");
     });
+}
+
+#[test]
+fn checkout_beyond_a_cut_loses_no_later_increment() {
+    for mutation in [Mutation::Delete, put_typed(r#"{"fig":1}"#)] {
+        run_regions(&[3, 3], |drill| {
+            let cart = key("default", "cart");
+            drill.update(
+                0,
+                &cart,
+                Update::Fields([("apple".into(), Some(add(1)))].into()),
+                Expiry::Never,
+            );
+            drill.wait(2);
+            drill.split(&[3, 4, 5], 20);
+            drill.update(0, &cart, in_field(add(1)), Expiry::Never);
+            let context = context_from_all(drill, &cart);
+            drill.update(0, &cart, in_field(add(1)), Expiry::Never);
+            let outcome = check_out(drill, 3, &cart, mutation.clone(), context);
+            drill.wait(90);
+            assert_eq!(drill.get(0, &cart).as_deref(), Ok(r#"{"apple":1,"field":2}"#));
+            assert_eq!(outcome, Err(Outcome::Refused));
+        });
+    }
+}
+
+#[test]
+fn checkout_spares_a_changed_item_after_its_head_was_pruned() {
+    // Node 3 is in another region than the read.
+    for node in [0, 3] {
+        run_regions(&[3, 3], |drill| {
+            let cart = key("default", "cart");
+            drill.update(0, &cart, insert("apple"), Expiry::Never);
+            for writer in 0..6 {
+                drill.update(writer, &cart, insert("pear"), Expiry::Never);
+                drill.advance(Duration::from_millis(300));
+            }
+            let context = context_from_all(drill, &cart);
+            let seen = context.as_ref().and_then(SealedContext::parse_unverified);
+            let seen = seen.expect("the cart exists").vector;
+            drill.kill(&[1, 2, 4]);
+            drill.start(&[1, 2, 4]);
+            drill.wait(120);
+            drill.update(0, &cart, insert("pear"), Expiry::Never);
+            drill.wait(2);
+            let read = cart.clone();
+            let head =
+                drill.call(node, async move |db| db.get_row(read).await).expect("it is read");
+            assert!(!head.state.vector().includes(&seen), "no round has pruned the head");
+            assert_eq!(check_out(drill, node, &cart, Mutation::Delete, context), Ok(()));
+            assert_eq!(drill.get(node, &cart).as_deref(), Ok(r#"["pear"]"#));
+        });
+    }
 }
 
 #[test]
