@@ -1,6 +1,6 @@
-//! Identifiers of nodes, clusters, rings, boots, and the actors that mint versions.
+//! Identifiers of nodes, clusters, regions, rings, boots, and the actors that mint versions.
 //!
-//! Ring versions and boot numbers count up. All other ids are random, to rule out accidental reuse. Names and
+//! Region ids, ring versions and boot numbers count up. All other ids are random, to rule out accidental reuse. Names and
 //! addresses are only labels (rule 19, lost data).
 
 use std::fmt;
@@ -83,4 +83,15 @@ impl RingVersion {
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
     }
+}
+
+/// Identifies a region for as long as it has members. A region that joins gets a higher id than the others.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct RegionId(pub u32);
+
+impl RegionId {
+    /// The founder's region.
+    pub const FIRST: Self = Self(0);
+    /// The region of a node that has none in the ring, because it has not joined yet or has left.
+    pub const NONE: Self = Self(u32::MAX);
 }

@@ -33,11 +33,12 @@ mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use crate::identity::RegionId;
 pub use bucket_limit::BucketLimit;
 pub use cache::RingCache;
 pub use danger::Danger;
 pub use plan::{Change, Move, Plan, PlanError, plan, plan_with_shards};
-pub use regions::{InvalidRegionName, Region, RegionId};
+pub use regions::{InvalidRegionName, Region};
 pub use replicas::{MAX_REPLICAS, ReplicaHistory, check_buckets};
 pub use shards::{ShardCounts, ShardUtilization};
 pub use staged::{StageSlot, StagedChange, WHOLE_RING};

@@ -10,9 +10,8 @@ use std::sync::Arc;
 
 pub use seal::{ContextKey, SealedContext, Sealer};
 
-use crate::identity::NodeId;
+use crate::identity::{NodeId, RegionId};
 use crate::object::{Cell, ConflictRule, ObjectState};
-use crate::ring::RegionId;
 use crate::time::Stamp;
 use crate::version::{Dot, VersionVector};
 

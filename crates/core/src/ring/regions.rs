@@ -7,20 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use super::{Member, Ring, RingCache};
-use crate::identity::NodeId;
+use crate::identity::{NodeId, RegionId};
 
 const MAX_NAME_BYTES: usize = 64;
-
-/// Identifies a region for as long as it has members. A region that joins gets a higher id than the others.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RegionId(pub u32);
-
-impl RegionId {
-    /// The founder's region.
-    pub const FIRST: Self = Self(0);
-    /// The region of a node that has none in the ring, because it has not joined yet or has left.
-    pub const NONE: Self = Self(u32::MAX);
-}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Region {

@@ -9,9 +9,9 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::row::Row;
 use super::{Change, Command, Deletion, Edit, Head, MAX_SMALL_MEMBERS, Seen, member_value};
+use crate::identity::RegionId;
 use crate::object::context::{Context, MemberFingerprint, MemberList, MemberSources};
 use crate::object::{Cell, ConflictRule, Container, Entry, ObjectKey, ObjectState};
-use crate::ring::RegionId;
 use crate::time::{Stamp, WallTime};
 
 /// The longest name in a small collection. A nearly full disk has no room for removals with longer keys.

@@ -16,10 +16,9 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes};
 
 use super::{Context, ContextError, MemberFingerprint, MemberList, MemberSources};
-use crate::identity::{ActorId, ClusterId, NodeId};
+use crate::identity::{ActorId, ClusterId, NodeId, RegionId};
 use crate::object::fields::{Reader, put_number, put_vector};
 use crate::object::{ObjectKey, hash_with_name};
-use crate::ring::RegionId;
 use crate::time::Stamp;
 use crate::version::Dot;
 
