@@ -82,13 +82,13 @@ pub struct ExactDelete {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeleteRead {
     Quorum,
-    /// Too few primaries have responded.
+    /// Asks one primary, since too few have responded.
     OnePrimary,
-    /// Those that responded may be behind the context.
+    /// Asks all primaries, since those that responded may be behind the context.
     AllPrimaries,
-    /// The same, but the context is from this other region.
+    /// Asks all primaries of the region in which the context was read.
     Region(RegionId),
-    /// The quorum again, after that region.
+    /// Asks the local quorum again, after the context's region.
     Repeat,
 }
 
