@@ -1,7 +1,7 @@
 //! Limits apply to whole client requests: a listing counts as one request, and a batch is admitted or refused
 //! atomically.
 
-use crate::harness::{Node, Redis, Request, assert_success, wait_until};
+use crate::harness::{Cluster, Node, Redis, Request, assert_success, wait_until};
 
 fn pairs(count: usize, value: &str) -> String {
     (0..count).map(|number| format!("k{number} {value}")).collect::<Vec<_>>().join(" ")
@@ -149,4 +149,21 @@ fn slow_prefix_delete_spares_later_write() {
         assert!(progress.contains(r#""deleted":500,"spared":1,"done":true"#), "{progress}");
     });
     assert_eq!(redis.command("KEYS *"), "[kz]");
+}
+
+#[test]
+fn too_many_sources_and_too_many_members_of_a_long_key_are_refused() {
+    let mut redis = Redis::connect(&Cluster::shared().nodes[0].resp);
+    let names: Vec<String> = (0..5000).map(|number| format!("source{number}")).collect();
+    let names = names.join(" ");
+    for command in ["SUNION", "SDIFFSTORE target", "ZUNIONSTORE target 5000", "PFCOUNT"] {
+        let reply = redis.command(&format!("{command} {names}"));
+        assert!(reply.contains("at most 4096 keys"), "{reply}");
+    }
+    let key = "k".repeat(60_000);
+    let reply = redis.command(&format!("SADD {key} {names}"));
+    assert!(reply.starts_with('-'), "{reply}");
+    assert_eq!(redis.command(&format!("SADD {key} a b")), ":2");
+    assert_eq!(redis.command(&format!("SCARD {key}")), ":2");
+    assert_eq!(redis.command(&format!("DEL {key}")), ":1");
 }

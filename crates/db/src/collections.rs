@@ -41,7 +41,7 @@ impl Db<'_> {
         update: &Update,
         expiry: Expiry,
     ) -> Result<UpdateOutcome, Error> {
-        self.prepare_update(update).await?;
+        self.prepare_update(key, update).await?;
         let expires_at = self.expires_at(key.bucket(), expiry);
         if !key.bucket().is_strong() {
             return typed::update(self, key, update, expires_at).await;
@@ -215,9 +215,13 @@ impl Db<'_> {
     }
 
     /// Validates an update and reserves its memory, before anything is written.
-    pub(crate) async fn prepare_update(&self, update: &Update) -> Result<(), Error> {
+    pub(crate) async fn prepare_update(
+        &self,
+        key: &ObjectKey,
+        update: &Update,
+    ) -> Result<(), Error> {
         self.enable_types().await?;
-        self.budget.reserve(update_bytes(update)).await?;
+        self.budget.reserve(update_bytes(update) + key_copy_bytes(key, update)).await?;
         update.check(self.now())?;
         self.check_size(max_element_bytes(update))
     }
@@ -380,6 +384,25 @@ fn max_document_element_bytes(document: &Document) -> usize {
         _ => None,
     };
     largest.unwrap_or(0)
+}
+
+/// The memory for a long key, which each member's row repeats. [`MEMBER_BYTES`] covers a short one.
+fn key_copy_bytes(key: &ObjectKey, update: &Update) -> usize {
+    /// A row is in the store's batch, in the cache, and in the messages to two replicas.
+    const COPIES: usize = 4;
+    let rows = match update {
+        Update::Members(members) => members.len(),
+        Update::Fields(fields) | Update::Scores(fields) => fields.len(),
+        Update::Set(document) => document.len(),
+        _ => 0,
+    };
+    let name_bytes = key.bucket().as_bytes().len() + key.key().as_bytes().len();
+    // A strong key has all members in one row.
+    if key.bucket().is_strong() {
+        0
+    } else {
+        COPIES * rows * name_bytes.saturating_sub(MEMBER_BYTES)
+    }
 }
 
 /// The extra memory needed to apply an update: copies of its members, and the values before and after.

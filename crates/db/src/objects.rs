@@ -313,7 +313,7 @@ impl Db<'_> {
         };
         // The context's floor keeps the members that were inserted after it.
         let update = Update::with_members_of(document);
-        self.prepare_update(&update).await?;
+        self.prepare_update(&key, &update).await?;
         let adds_data = typed::check_insertion(self, &key, container, &update).await?;
         let tombstone = if adds_data { NewValue::Replacement } else { NewValue::Tombstone };
         let delete_reply =

@@ -57,7 +57,7 @@ pub(crate) async fn replace_seen(
     if !replacement.adds_data() {
         return Ok(None);
     }
-    db.prepare_update(&replacement.update).await?;
+    db.prepare_update(key, &replacement.update).await?;
     replacement.context = Some(context.clone());
     replacement.seen = seen.filter(|_| has_siblings);
     match replacement.run().await {

@@ -118,7 +118,7 @@ pub(crate) async fn trim(
     bounds: &ScoreBounds,
 ) -> Result<UpdateOutcome, Error> {
     let update = &Update::Scores(bounds.keys().map(|name| (name.clone(), None)).collect());
-    db.prepare_update(update).await?;
+    db.prepare_update(key, update).await?;
     let updater = Updater {
         db,
         key,
@@ -141,7 +141,7 @@ pub(crate) async fn rescore(
     rescorings: &Rescorings,
     expires_at: Option<WallTime>,
 ) -> Result<UpdateOutcome, Error> {
-    db.prepare_update(update).await?;
+    db.prepare_update(key, update).await?;
     let score_edits = ScoreEdits::Rescore(rescorings);
     let updater = Updater { db, key, update, expires_at, allows_plain: false, score_edits };
     retry(|| updater.update_members(Container::Sorted)).await

@@ -5,6 +5,7 @@ use futures_util::FutureExt;
 use stator_core::object::Sketch;
 use stator_core::types::{Document, Kind, Update};
 
+use super::multi_key;
 use crate::Arity::AtLeast;
 use crate::call::Call;
 use crate::{Command, CommandResult, Failure, KeySpec, Reply};
@@ -20,6 +21,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 async fn union(call: Call<'_>, names: &[Bytes]) -> Result<Sketch, Failure> {
+    multi_key::check_sources(names)?;
     let mut merged = Sketch::default();
     for name in names {
         let scope = call.db.budget().scope();
@@ -47,6 +49,7 @@ async fn pfcount(call: Call<'_>) -> CommandResult {
 
 /// `PFMERGE destination source …`.
 async fn pfmerge(call: Call<'_>) -> CommandResult {
+    multi_key::check_sources(call.args_from(2))?;
     for source in call.args_from(2) {
         call.find(source).await?.require_whole()?;
     }

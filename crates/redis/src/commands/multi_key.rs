@@ -1,10 +1,25 @@
 //! Combines the per-key results of a multi-key command. Keys are written one by one, so some may succeed
 //! while others fail.
 
+use bytes::Bytes;
+
 use crate::{Failure, Handler};
 
 pub(super) const UNSUPPORTED: Handler =
     Handler::Unsupported("changes several keys in one step: this is not supported");
+
+/// The most keys that one command combines. They are read one after the other, to bound its memory.
+const MAX_SOURCES: usize = 4096;
+
+pub(super) fn check_sources(names: &[Bytes]) -> Result<(), Failure> {
+    if names.len() <= MAX_SOURCES {
+        return Ok(());
+    }
+    Err(Failure::err(format!(
+        "a command combines at most {MAX_SOURCES} keys, and this one names {}: combine them in groups",
+        names.len()
+    )))
+}
 
 /// Returns the number of changed keys, or an error if any key failed. The command counts as refused only if
 /// nothing was written (safety rule 9, three outcomes).

@@ -8,6 +8,7 @@ use stator_core::types::{Document, Kind, Update};
 use stator_db::{MAX_DOCUMENT_BYTES, MEMBER_BYTES, Rescorings, UpdateOutcome};
 
 use super::members::{self, Combined};
+use super::multi_key;
 use super::scan;
 use crate::Arity::{AtLeast, Exactly};
 use crate::call::{Call, is_option, parse_integer};
@@ -179,6 +180,7 @@ async fn combine_for(
     combine: Combine,
     destination: Option<&Bytes>,
 ) -> Result<(Members, Option<Members>), Failure> {
+    multi_key::check_sources(names)?;
     let (mut result, mut bytes) = (Members::new(), 0);
     let mut read = None;
     for (index, name) in names.iter().enumerate() {
@@ -244,6 +246,7 @@ async fn sintercard(call: Call<'_>) -> CommandResult {
 
 /// `SINTERSTORE`, `SUNIONSTORE` and `SDIFFSTORE destination key …`.
 async fn store(call: Call<'_>, combine: Combine) -> CommandResult {
+    multi_key::check_sources(call.args_from(2))?;
     members::store(call, call.args_from(2), move |call| combine_to_store(call, combine).boxed())
         .await
 }

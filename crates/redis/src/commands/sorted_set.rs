@@ -15,6 +15,7 @@ use stator_db::{MAX_DOCUMENT_BYTES, MEMBER_BYTES, Rescorings, UpdateOutcome};
 use self::range::Order::{Ascending, Descending};
 use self::range::{Order, Range, RangeBy};
 use super::members::{self, Combined, Member};
+use super::multi_key;
 use super::scan;
 use crate::Arity::{AtLeast, Exactly};
 use crate::call::{Call, is_option};
@@ -402,7 +403,10 @@ fn split_sources(call: Call<'_>) -> Result<(&[Bytes], &[Bytes]), Failure> {
         .ok()
         .and_then(|count| usize::try_from(count).ok())
         .filter(|count| *count > 0);
-    count.and_then(|count| call.args_from(3).split_at_checked(count)).ok_or(Failure::Syntax)
+    let parts = count.and_then(|count| call.args_from(3).split_at_checked(count));
+    let (names, options) = parts.ok_or(Failure::Syntax)?;
+    multi_key::check_sources(names)?;
+    Ok((names, options))
 }
 
 /// A member's scores in the sources so far.
