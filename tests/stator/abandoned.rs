@@ -34,3 +34,23 @@ fn resumed_node_refuses_writes_queued_during_freeze() {
         (established.command("SET k new") == "+OK").then_some(())
     });
 }
+
+#[test]
+fn write_whose_client_has_closed_is_refused_after_a_short_freeze() {
+    let (_dir, node) = Node::standalone(&[]);
+    let mut patient = Redis::connect(&node.resp);
+    let mut impatient = Redis::connect(&node.resp);
+    for redis in [&mut patient, &mut impatient] {
+        assert_eq!(redis.command("SET k kept"), "+OK");
+    }
+    node.freeze();
+    impatient.send(&["SET", "k", "abandoned"]);
+    drop(impatient);
+    // The fault, which is far shorter than the node's timeout.
+    std::thread::sleep(Duration::from_millis(700));
+    node.resume();
+    wait_until("the closed connection is served", || {
+        patient.command("INFO clients").contains("connected_clients:1\r").then_some(())
+    });
+    assert_eq!(patient.command("GET k"), "kept");
+}

@@ -3,7 +3,7 @@
 //! Such a deletion can take minutes, and a node can't always tell that its client has left, for example after
 //! a network failure. The client may be writing through another node by then.
 
-use stator_core::protocol::request::{ListEntry, Operation};
+use stator_core::protocol::request::{ListEntry, Operation, RequestError};
 use stator_core::ring::view::View;
 use stator_core::time::{Instant, MAX_CLOCK_SKEW, Now, WallTime};
 
@@ -39,14 +39,22 @@ impl BulkDelete {
     /// Whether a listed key must stay, because it was written after the deletion began.
     ///
     /// A typed or strong value may build on older data, such as a counter's total. So it stays only if it was
-    /// written after the request timeout, until which any delete may still take effect.
+    /// written after the request timeout, until which any delete may still take effect. After that time, the
+    /// deletion fails at a key whose age the clocks don't show.
     pub async fn spares(self, db: &Db<'_>, entry: &ListEntry) -> Result<bool, Error> {
         let written_at = entry.outline.newest_stamp().wall();
         let now = Now { instant: db.node.instant(), wall: db.now() };
         let view = db.node.view();
         let cutoff = stamp_cutoff(&view, now, self.started_at);
         // A stamp from the future is from a wrong clock, and doesn't show when the key was written.
-        if !(cutoff..stamp_cutoff(&view, now, now.instant)).contains(&written_at) {
+        let is_from_future = written_at >= stamp_cutoff(&view, now, now.instant);
+        let may_be_abandoned = now.instant.since(self.started_at) > db.timeout;
+        let may_be_newer = written_at >= wall_at(now, self.started_at);
+        let is_in_doubt = is_from_future || is_time_in_doubt(&view, now, self.started_at);
+        if may_be_abandoned && may_be_newer && is_in_doubt {
+            return Err(RequestError::Expired.into());
+        }
+        if written_at < cutoff || is_from_future {
             return Ok(false);
         }
         Ok(written_at >= cutoff.after(db.timeout)
@@ -56,7 +64,16 @@ impl BulkDelete {
 
 /// The latest time that any node's clock may show at `instant`. A write with a later stamp was made after it.
 pub(crate) fn stamp_cutoff(view: &View, now: Now, instant: Instant) -> WallTime {
-    let fastest_now = now.wall.after(view.clock_lag);
-    let wall = fastest_now.after(instant.since(now.instant)).before(now.instant.since(instant));
-    wall.max(view.set_back_from).after(MAX_CLOCK_SKEW)
+    wall_at(now, instant).after(view.clock_lag).max(view.set_back_from).after(MAX_CLOCK_SKEW)
+}
+
+/// Whether a write after `instant` may have a lower stamp than one before it, because the clock was set back or the
+/// peers' clocks disagree with it. [`stamp_cutoff`] then misses newer writes.
+pub(crate) fn is_time_in_doubt(view: &View, now: Now, instant: Instant) -> bool {
+    !view.clock_lag.is_zero() || view.set_back_from > wall_at(now, instant)
+}
+
+/// This node's time at `instant`.
+fn wall_at(now: Now, instant: Instant) -> WallTime {
+    now.wall.after(instant.since(now.instant)).before(now.instant.since(instant))
 }

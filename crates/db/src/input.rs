@@ -7,7 +7,8 @@
 //! | the write has waited | it |
 //! | --- | --- |
 //! | behind a request that timed out, or through a freeze longer than its timeout | is refused |
-//! | for longer than the request timeout, without a reply to its client | is *late*, and yields to newer values |
+//! | through any freeze, and its client has closed the connection | is refused |
+//! | for longer than the request timeout, without a reply to its client | is *late*, and yields to newer values. If the clocks can't tell, it is refused |
 //! | less | runs |
 //!
 //! ```text

@@ -146,7 +146,7 @@ impl FreezeDetector {
         if was_frozen {
             tracing::info!(
                 ?duration,
-                "the process was frozen: refusing waiting writes with a shorter timeout"
+                "the process was frozen: refusing waiting writes whose timeout is shorter, or whose client has left"
             );
         }
     }

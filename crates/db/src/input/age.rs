@@ -113,6 +113,20 @@ impl InputAge {
         self.buffered.timed_out_at.unwrap_or(now)
     }
 
+    /// Treats the input as timed out if it has waited through a freeze, and its client has closed the connection. That
+    /// client has given up, however short the freeze was: its timeout may be shorter than the node's.
+    #[inline]
+    pub fn check_close(&mut self, is_closed: impl FnOnce() -> bool) {
+        let is_waiting =
+            |delay: &Delay| !delay.longest_freeze.is_zero() && delay.timed_out_at.is_none();
+        let has_buffered_input = self.reading != Reading::BetweenRequests;
+        if (is_waiting(&self.unread) || has_buffered_input && is_waiting(&self.buffered))
+            && is_closed()
+        {
+            self.on_timeout(self.read_at);
+        }
+    }
+
     /// Ends the delay of unread input if the kernel's queue is empty. Call this before each reply, so that a request
     /// that is sent after it counts as new.
     #[inline]

@@ -36,8 +36,11 @@ pub(super) struct Cutoffs {
     pub(super) known_deletes: Stamp,
     /// Versions above this were certainly written after the late write had arrived.
     pub(super) arrived: Stamp,
-    /// A higher stamp is from a wrong clock, and doesn't show when its version was written.
+    /// A higher stamp is from a wrong clock, and doesn't show when its version was written. So the version may be newer,
+    /// and the late write can neither replace it nor yield to it.
     pub(super) now: Stamp,
+    /// Whether stamps show at all which versions are newer. See [`is_time_in_doubt`](crate::bulk_delete::is_time_in_doubt).
+    pub(super) are_reliable: bool,
     /// For a member's row, the floor of its collection.
     pub(super) floor: Option<Stamp>,
 }
@@ -61,7 +64,12 @@ impl Cutoffs {
 
     fn is_newer(self, stamp: Stamp, is_delete: bool) -> bool {
         let known = if is_delete { self.known_deletes } else { self.known };
-        known < stamp && stamp <= self.now
+        known < stamp
+    }
+
+    /// Whether a version was certainly written after the late write had arrived.
+    fn is_later(self, stamp: Stamp) -> bool {
+        self.arrived < stamp && stamp <= self.now
     }
 }
 
@@ -134,13 +142,16 @@ impl Effect {
 
     /// Judges a late write by its row's current state.
     pub(super) fn judge(self, state: &ObjectState, cutoffs: Cutoffs) -> Verdict {
+        if !cutoffs.are_reliable && self != Self::Harmless {
+            return Verdict::Refuse;
+        }
         let newer_plain: Vec<_> =
             state.siblings().iter().filter(|sibling| cutoffs.is_newer_sibling(sibling)).collect();
         let newer: Vec<_> =
             state.entries().iter().filter(|entry| cutoffs.is_newer_entry(entry)).collect();
         let renewal = state.newest_renewal().filter(|&stamp| cutoffs.is_newer(stamp, false));
         match (self, renewal) {
-            (Self::Renews, Some(stamp)) if stamp > cutoffs.arrived => return Verdict::Yield,
+            (Self::Renews, Some(stamp)) if cutoffs.is_later(stamp) => return Verdict::Yield,
             (Self::Renews | Self::Modifies, Some(_)) => return Verdict::Refuse,
             _ if newer_plain.is_empty() && newer.is_empty() => return Verdict::Write,
             _ => {}
@@ -148,9 +159,9 @@ impl Effect {
         let all_newer_are = |is_allowed: fn(&Cell) -> bool| {
             newer_plain.is_empty() && newer.iter().all(|entry| is_allowed(&entry.cell))
         };
-        let has_later_plain = newer_plain.iter().any(|sibling| sibling.stamp > cutoffs.arrived);
+        let has_later_plain = newer_plain.iter().any(|sibling| cutoffs.is_later(sibling.stamp));
         let is_overwritten = has_later_plain
-            || newer.iter().any(|entry| !is_addition(&entry.cell) && entry.stamp > cutoffs.arrived);
+            || newer.iter().any(|entry| !is_addition(&entry.cell) && cutoffs.is_later(entry.stamp));
         let is_live = |entry: &&Entry| !entry.cell.is_delete() && !cutoffs.is_deleted(entry);
         let mut values = state.entries().iter().filter(is_live);
         match self {

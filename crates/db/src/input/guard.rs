@@ -24,7 +24,7 @@ use stator_core::types::{Change, Edit, Head};
 
 use super::InputAge;
 use super::conflict::{Cutoffs, Effect, Verdict};
-use crate::bulk_delete::stamp_cutoff;
+use crate::bulk_delete::{is_time_in_doubt, stamp_cutoff};
 use crate::db::PROBE_SHARE;
 
 /// A write that ends within this time of the last reply needs no record, since [`Cutoffs`] allow for it.
@@ -457,8 +457,11 @@ impl InputGuard {
 
 /// The highest stamp that a write before `instant` can have.
 fn cutoff(connection: &impl Connection, instant: Instant) -> Stamp {
-    let now = Now { instant: connection.instant(), wall: connection.wall_time() };
-    Stamp::at(stamp_cutoff(&connection.view(), now, instant))
+    Stamp::at(stamp_cutoff(&connection.view(), now(connection), instant))
+}
+
+fn now(connection: &impl Connection) -> Now {
+    Now { instant: connection.instant(), wall: connection.wall_time() }
 }
 
 fn cutoffs(connection: &impl Connection, key: &ObjectKey) -> Cutoffs {
@@ -471,6 +474,7 @@ fn cutoffs(connection: &impl Connection, key: &ObjectKey) -> Cutoffs {
         known_deletes,
         arrived: cutoff(connection, wait.read_at.after(UNRECORDED_TIME)),
         now: cutoff(connection, connection.instant()),
+        are_reliable: !is_time_in_doubt(&connection.view(), now(connection), wait.since),
         floor: None,
     }
 }

@@ -15,7 +15,8 @@ use bytes::BytesMut;
 use futures_util::FutureExt;
 use rustix::io::ioctl_fionread;
 use stator_core::time::Instant;
-use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
+use stator_db::input::InputAge;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep};
 
@@ -87,10 +88,21 @@ impl<S: AsRef<TcpStream>> TrackedSocket<S> {
         self.input.age().on_contact(now, timeout, || self.unread_bytes());
     }
 
-    /// Whether the client has closed its side, even if unread input precedes the close.
+    /// Whether the client has closed its side, even if unread input precedes the close. This asks the kernel, since
+    /// the runtime may not have polled the socket since a freeze.
+    #[cfg(target_os = "linux")]
     pub(crate) fn is_closed_by_client(&self) -> bool {
-        let ready = self.tcp().ready(Interest::READABLE).now_or_never();
-        ready.is_some_and(|ready| ready.map_or(true, Ready::is_read_closed))
+        use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+        let mut socket = [PollFd::new(self.tcp(), PollFlags::RDHUP)];
+        poll(&mut socket, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+    }
+
+    /// Only Linux reports a close to `poll` ahead of the input.
+    #[cfg(not(target_os = "linux"))]
+    pub(crate) fn is_closed_by_client(&self) -> bool {
+        let ready = self.tcp().ready(tokio::io::Interest::READABLE).now_or_never();
+        ready.is_some_and(|ready| ready.map_or(true, tokio::io::Ready::is_read_closed))
     }
 
     /// Holds back the first input after an outage, and marks it as old if its client has left.
@@ -138,7 +150,13 @@ impl<S: AsRef<TcpStream>> TrackedSocket<S> {
     }
 
     fn check_queue(&self) {
-        self.input.age().check_queue(|| self.unread_bytes() == 0);
+        self.check_kernel(&mut self.input.age());
+    }
+
+    #[inline]
+    fn check_kernel(&self, age: &mut InputAge) {
+        age.check_close(|| self.is_closed_by_client());
+        age.check_queue(|| self.unread_bytes() == 0);
     }
 
     /// Asks the kernel directly, since the runtime may not have polled the socket since a freeze.
@@ -172,7 +190,7 @@ impl<S: AsRef<TcpStream> + AsyncRead + Unpin> AsyncRead for TrackedSocket<S> {
         if bytes > 0 {
             age.on_read(self.read_at, bytes);
         }
-        age.check_queue(|| self.unread_bytes() == 0);
+        self.check_kernel(&mut age);
         result
     }
 }

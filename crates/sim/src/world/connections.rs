@@ -38,6 +38,8 @@ pub(super) struct Pipeline {
     pub(super) delay: Duration,
     /// How long the node's process stays frozen after the commands have arrived.
     pub(super) freeze: Duration,
+    /// Whether the client has closed the connection by the end of the freeze.
+    pub(super) is_closed: bool,
 }
 
 /// What a node has done with a pipeline so far.
@@ -55,6 +57,7 @@ impl Pipeline {
         if !self.freeze.is_zero() {
             node.sleep(self.freeze).await;
             node.age().on_freeze(arrived_at, self.freeze);
+            node.age().check_close(|| self.is_closed);
         }
         for line in &self.lines {
             node.sleep(self.delay).await;
@@ -278,12 +281,8 @@ impl World {
     fn clocks_are_right(&self) -> bool {
         let time = true_time(self.now);
         let range = time.before(MAX_CLOCK_ERROR)..=time.after(MAX_CLOCK_ERROR);
-        self.nodes.iter().filter(|node| node.is_up()).all(|node| {
-            let view = node.view(&self.layout);
-            let wall = node.wall(self.now);
-            range.contains(&wall)
-                && range.contains(&wall.after(view.clock_lag).max(view.set_back_from))
-        })
+        let mut running = self.nodes.iter().filter(|node| node.is_up());
+        running.all(|node| range.contains(&node.wall(self.now)))
     }
 
     /// Reads each key whose value the checker can predict.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use stator_core::object::{Container, ObjectKey};
+use stator_core::protocol::request::RequestError;
 use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::token::Partition;
 use stator_core::types::{Document, Update};
@@ -289,7 +290,7 @@ fn expired_values_and_collections_are_freed_in_time() {
 }
 
 #[test]
-fn bulk_delete_spares_no_old_key_after_clock_is_set_back() {
+fn slow_bulk_delete_stops_at_a_key_whose_age_is_in_doubt() {
     run_drill(1, 1, |drill| {
         let cart = key("default", "cart");
         drill.set(0, &cart, "apple", Expiry::Never);
@@ -302,7 +303,8 @@ fn bulk_delete_spares_no_old_key_after_clock_is_set_back() {
             let page = scan.next_page(&db, 10).await.expect("listed");
             [deletion.spares(&db, &page[0]).await, deletion.spares(&db, &page[1]).await]
         });
-        assert_eq!(spared, [Ok(false), Ok(true)]);
+        let expired = Err(RequestError::Expired.into());
+        assert_eq!(spared, [expired.clone(), expired]);
     });
 }
 

@@ -75,6 +75,37 @@ fn writes_behind_a_timeout_are_refused() {
     }
 }
 
+/// The freeze is shorter than the node's timeout, but the client's may be shorter still.
+#[test]
+fn writes_of_a_closed_connection_are_refused_after_any_freeze() {
+    run_drill(3, 1, |drill| {
+        for (is_closed, reply, value) in [(true, "refused", "new"), (false, "OK", "old")] {
+            drill.world.pause_for(0, Duration::from_millis(1200));
+            let old = Pipeline { is_closed, ..pipeline(0, &["SET a old"]) };
+            let progress = drill.world.send_pipeline(0, old);
+            drill.run_pipeline(1, pipeline(0, &["SET a new"]));
+            drill.wait(10);
+            assert_eq!(progress.results.take().into_iter().map(text).collect::<Vec<_>>(), [reply]);
+            assert_eq!(drill.run_pipeline(2, pipeline(0, &["GET a"])), [value]);
+        }
+    });
+}
+
+/// The newer write has a lower stamp than this node's clock has shown before.
+#[test]
+fn late_write_is_refused_after_the_clock_was_set_back() {
+    run_drill(3, 1, |drill| {
+        drill.world.nodes[0].clock_skew_ms = 20_000;
+        drill.advance(Duration::from_millis(1500));
+        drill.world.nodes[0].clock_skew_ms = 0;
+        drill.wait(3);
+        assert_eq!(drill.overtake(STRONG, &["SET a old"], &["SET a new"]), ["refused"]);
+        assert_eq!(drill.run_pipeline(2, pipeline(STRONG, &["GET a"])), ["new"]);
+        drill.wait(60);
+        assert_eq!(drill.overtake(STRONG, &["SET b old"], &[]), ["OK"]);
+    });
+}
+
 #[test]
 fn late_puts_and_deletes_yield_to_newer_values() {
     run_drill(3, 1, |drill| {
