@@ -23,6 +23,7 @@ use tokio::time::Instant;
 use crate::clients::ClientListener;
 use crate::clock::Clock;
 use crate::failure::Failure;
+use crate::links::Resolver;
 use crate::peer_contact::PeerContact;
 use crate::reader_slots::ReaderSlots;
 use crate::shutdown::Shutdown;
@@ -70,6 +71,7 @@ pub(crate) struct Me {
     /// Tracks peers that have a different secret.
     pub(crate) secret_mismatch: SecretMismatch,
     pub(crate) turns: Turns,
+    pub(crate) resolver: Resolver,
 }
 
 /// The identity of a peer that has authenticated.

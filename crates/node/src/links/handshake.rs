@@ -1,6 +1,7 @@
 //! Runs the wire handshake over a socket, with a timeout.
 
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -80,13 +81,18 @@ pub(crate) async fn dial(
     lane: Lane,
     me: &Me,
 ) -> Result<DialledConnection, ConnectError> {
-    timeout(HANDSHAKE_TIMEOUT, initiate(address, lane, me))
+    let addresses = me.resolver.resolve(address).await?;
+    timeout(HANDSHAKE_TIMEOUT, initiate(&addresses, lane, me))
         .await
         .unwrap_or(Err(ConnectError::Timeout))
 }
 
-async fn initiate(address: &str, lane: Lane, me: &Me) -> Result<DialledConnection, ConnectError> {
-    let mut stream = TcpStream::connect(address).await?;
+async fn initiate(
+    addresses: &[SocketAddr],
+    lane: Lane,
+    me: &Me,
+) -> Result<DialledConnection, ConnectError> {
+    let mut stream = TcpStream::connect(addresses).await?;
     stream.set_nodelay(true)?;
     set_keepalive(&stream)?;
     let (initiator, message) = Initiator::new(&me.keyring, me.hello(lane))?;

@@ -20,6 +20,7 @@ pub(crate) fn me(node: NodeId, secret: &[u8]) -> Me {
         shards: 2,
         keyring: Keyring::new(&Secret::new(secret), &[]),
         clock: Clock::start(),
+        resolver: Resolver::default(),
         cluster: OnceLock::new(),
         view: ArcSwap::from_pointee(View::alone(node)),
         is_restricted: false.into(),

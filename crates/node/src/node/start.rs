@@ -39,6 +39,7 @@ use crate::first_release;
 use crate::handle::{InFlight, NodeCounters, NodeHandle, Shared};
 use crate::identity::{DataDir, HighestRound, Identity, LastBackup, spawn_saver};
 use crate::key_locks::KeyLocks;
+use crate::links::Resolver;
 use crate::mail::{MembershipMailbox, ShardEvent};
 use crate::me::{JoinStatus, Me, SecretMismatch};
 use crate::membership::{self, ReadinessGate};
@@ -420,6 +421,7 @@ impl NodeParts {
             refused_since: Mutex::default(),
             secret_mismatch: SecretMismatch::default(),
             turns: Turns::default(),
+            resolver: Resolver::default(),
         })
     }
 
