@@ -374,9 +374,9 @@ groups:
         for: 1h
         labels: { severity: ticket }
         annotations:
-          summary: "The certificate of {{ $labels.instance }} expires within two weeks"
+          summary: "A certificate or CA of {{ $labels.instance }} expires within two weeks"
           reason: "It was not renewed, or the renewed one can't be used, which the node's log then explains."
-          action: "Replace the files of `tls_cert` and `tls_key`. The node uses them without a restart."
+          action: "Replace the file that the node's log names: `tls_cert` with `tls_key`, `tls_ca` or `tls_client_ca`. The node uses it without a restart."
 
       # Even a certificate for one day is renewed earlier than this.
       - alert: StatorCertificateNotRenewed
@@ -384,9 +384,9 @@ groups:
         for: 10m
         labels: { severity: page }
         annotations:
-          summary: "The certificate of {{ $labels.instance }} is about to expire"
+          summary: "A certificate or CA of {{ $labels.instance }} is about to expire"
           reason: "Less than six hours are left. Then clients refuse to connect, and so does Prometheus."
-          action: "Replace the files of `tls_cert` and `tls_key`. The node uses them without a restart."
+          action: "Replace the file that the node's log names: `tls_cert` with `tls_key`, `tls_ca` or `tls_client_ca`. The node uses it without a restart."
 
       # For a daily backup. The nodes that know of the last one may be silent.
       - alert: StatorBackupsStopped

@@ -1,6 +1,7 @@
 //! TLS for client connections. One port accepts both TLS and plaintext, distinguished by the first byte, so
 //! that clients can migrate one at a time.
 
+mod expiry;
 mod leaf;
 
 use std::io;
@@ -14,13 +15,14 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
-use stator_client::credential_file;
+use stator_client::{Endpoint, InvalidEndpoint, credential_file};
 use stator_core::time::WallTime;
 use stator_node::LogLimit;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
+use self::expiry::{CertificateFile, Expiry};
 use self::leaf::Leaf;
 use crate::clock;
 use crate::input::TrackedSocket;
@@ -120,6 +122,7 @@ struct Configs {
     /// The client configuration for requests to other nodes.
     peer_config: stator_client::Tls,
     leaf: Leaf,
+    expiry: Expiry,
 }
 
 /// The protocols of this node's encrypted listeners.
@@ -175,12 +178,13 @@ impl Identity {
         let mut last_error = String::new();
         let mut warned_at: Option<Instant> = None;
         loop {
-            let remaining = self.configs.load().leaf.remaining(clock::now());
+            let expiry = self.configs.load().expiry.clone();
+            let remaining = expiry.remaining(clock::now());
             if remaining < EXPIRY_WARNING_PERIOD
                 && warned_at.is_none_or(|at| at.elapsed() >= EXPIRY_WARNING_INTERVAL)
             {
                 let days = remaining.as_secs() / (24 * 60 * 60);
-                tracing::warn!(file = %self.files.certificate.display(), days, "the certificate expires soon");
+                tracing::warn!(file = %expiry.file.display(), subject = expiry.subject, days, "the certificate expires soon");
                 warned_at = Some(Instant::now());
             }
             let is_requested = timeout(RELOAD_INTERVAL, self.reload.notified()).await.is_ok();
@@ -235,12 +239,12 @@ pub(crate) enum AcceptError {
 }
 
 impl Tls {
-    /// The certificate's expiry as a Unix timestamp in seconds.
+    /// The first expiry of the certificate and its CAs, as a Unix timestamp in seconds.
     pub(crate) fn expires(&self) -> Option<i64> {
         match self {
             Self::Off => None,
             Self::Optional(identity) | Self::Required(identity) => {
-                Some(identity.configs.load().leaf.not_after)
+                Some(identity.configs.load().expiry.at)
             }
         }
     }
@@ -250,9 +254,18 @@ impl Tls {
         if matches!(self, Self::Required(_)) { "https" } else { "http" }
     }
 
+    /// The endpoint of another node's HTTP port.
+    pub fn peer_endpoint(&self, address: &str) -> Result<Endpoint, InvalidEndpoint> {
+        let endpoint: Endpoint = format!("{}://{address}", self.scheme()).parse()?;
+        Ok(match self.peer_config() {
+            Some(tls) => endpoint.with_tls(&tls),
+            None => endpoint,
+        })
+    }
+
     /// The TLS client configuration for other nodes' HTTP ports, or `None` for plaintext. Assumes that all
     /// nodes have the same TLS settings.
-    pub(crate) fn peer_config(&self) -> Option<stator_client::Tls> {
+    fn peer_config(&self) -> Option<stator_client::Tls> {
         match self {
             Self::Off | Self::Optional(_) => None,
             Self::Required(identity) => Some(identity.configs.load().peer_config.clone()),
@@ -314,17 +327,22 @@ impl Configs {
         let peer_config = peer_config(files, contents)?;
         let chain = certificates(&files.certificate, &contents.certificate)?;
         let leaf = Leaf::parse(&chain[0]).ok_or_else(|| unusable("it is damaged".to_owned()))?;
+        let own = CertificateFile { path: &files.certificate, certificates: chain.clone() };
+        let ca = authorities(files.ca.as_deref(), contents.ca.as_deref())?;
+        let client_ca = authorities(files.client_ca.as_deref(), contents.client_ca.as_deref())?;
+        let expiry =
+            Expiry::first(&own, ca.as_ref(), client_ca.as_ref()).expect("the leaf was parsed");
         let key = PrivateKeyDer::from_pem_slice(contents.key.as_bytes())
             .map_err(|_| missing(&files.key, "private key"))?;
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(|error| unusable(error.to_string()))?;
-        let builder = match files.client_ca.as_ref().zip(contents.client_ca.as_ref()) {
+        let builder = match client_ca {
             None => builder.with_no_client_auth(),
-            Some((path, pem)) => {
+            Some(CertificateFile { path, certificates }) => {
                 let mut roots = RootCertStore::empty();
-                for ca in certificates(path, pem)? {
+                for ca in certificates {
                     roots.add(ca).map_err(|_| missing(path, "usable authority"))?;
                 }
                 let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider);
@@ -336,7 +354,7 @@ impl Configs {
             builder.with_single_cert(chain, key).map_err(|error| unusable(error.to_string()))?;
         let mut http = redis.clone();
         http.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        Ok(Self { http: http.into(), redis: redis.into(), peer_config, leaf })
+        Ok(Self { http: http.into(), redis: redis.into(), peer_config, leaf, expiry })
     }
 }
 
@@ -361,6 +379,14 @@ fn peer_config(files: &TlsFiles, contents: &Contents) -> Result<stator_client::T
 
 fn missing(path: &Path, expected: &'static str) -> TlsError {
     TlsError::Missing { path: path.to_owned(), expected }
+}
+
+fn authorities<'a>(
+    path: Option<&'a Path>,
+    pem: Option<&str>,
+) -> Result<Option<CertificateFile<'a>>, TlsError> {
+    let Some((path, pem)) = path.zip(pem) else { return Ok(None) };
+    Ok(Some(CertificateFile { path, certificates: certificates(path, pem)? }))
 }
 
 fn certificates(path: &Path, pem: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {

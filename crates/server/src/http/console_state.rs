@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
 use stator_client::{
-    AvailabilityDocument, Client, Endpoint, HistoryDocument, InvalidEndpoint, StalenessDocument,
+    AvailabilityDocument, Client, HistoryDocument, InvalidEndpoint, StalenessDocument,
 };
 use stator_core::membership::admin::MemberStatus;
 use stator_status::survey::ClusterReport;
@@ -114,10 +114,7 @@ impl ConsoleState {
 
     /// Returns a cached client for the node at an HTTP address, so that connections are reused.
     pub(super) fn client(&self, address: &str) -> Result<Client, InvalidEndpoint> {
-        let endpoint = match self.tls.peer_config() {
-            Some(tls) => format!("https://{address}").parse::<Endpoint>()?.with_tls(&tls),
-            None => address.parse()?,
-        };
+        let endpoint = self.tls.peer_endpoint(address)?;
         let mut clients = self.clients.lock();
         // A cached client is stale after a certificate renewal.
         let cached = clients.get(address).filter(|client| *client.endpoint() == endpoint);

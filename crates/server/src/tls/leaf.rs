@@ -1,7 +1,5 @@
 //! Checks a node's certificate as a client would.
 
-use std::time::Duration;
-
 use rustls::pki_types::CertificateDer;
 use stator_core::time::WallTime;
 use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
@@ -12,7 +10,7 @@ pub(super) struct Leaf {
     /// The start of the validity period, in Unix seconds.
     not_before: i64,
     /// The end of the validity period, in Unix seconds.
-    pub(super) not_after: i64,
+    not_after: i64,
     /// A defect that makes some clients always reject the certificate.
     defect: Option<&'static str>,
 }
@@ -59,11 +57,6 @@ impl Leaf {
         } else {
             None
         }
-    }
-
-    /// The time until the certificate expires.
-    pub(super) fn remaining(&self, now: WallTime) -> Duration {
-        Duration::from_secs(u64::try_from(self.not_after - seconds(now)).unwrap_or_default())
     }
 }
 

@@ -117,7 +117,7 @@ fn renewed_certificate_is_used_once_valid() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     write(&files(&dir));
     let identity = Identity::read(files(&dir)).expect("usable");
-    let expires = || identity.configs.load().leaf.not_after;
+    let expires = || identity.configs.load().expiry.at;
     let first = expires();
     write_valid(&files(&dir), 3000, 3001);
     let valid_from = rcgen::date_time_ymd(3000, 1, 1).unix_timestamp().unsigned_abs() * 1000;

@@ -62,7 +62,7 @@ pub(super) fn write(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> f
     )?;
     page.gauges(
         "stator_certificate_expiry_timestamp_seconds",
-        "When the certificate for TLS expires, in seconds since 1970.",
+        "When the certificate for TLS or one of its CAs first expires, in seconds since 1970.",
         snapshot.certificate_expires.map(|at| (Labels::new(), at as f64)),
     )?;
     let sample = |field: fn(&Process) -> f64| {
