@@ -17,15 +17,24 @@ pub(crate) struct TlsSettings {
     pub(crate) is_required: bool,
 }
 
+/// The setting `tls`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mode {
+    /// TLS is required if there is a certificate.
+    Unset,
+    Optional,
+    Required,
+}
+
 impl TlsSettings {
     /// Returns `None` if no certificate is configured.
     pub(super) fn parse(layers: &Layers) -> Result<Option<Self>, Failure> {
-        let is_required =
-            parse_setting(layers, "tls", "write optional or required", |text| match text {
-                "optional" => Some(false),
-                "required" => Some(true),
-                _ => None,
-            })?;
+        let mode = parse_setting(layers, "tls", "write optional or required", |text| match text {
+            "" => Some(Mode::Unset),
+            "optional" => Some(Mode::Optional),
+            "required" => Some(Mode::Required),
+            _ => None,
+        })?;
         let file = |name| path_setting(layers, name);
         let (client_ca, ca) = (file("tls_client_ca")?, file("tls_ca")?);
         let (certificate, key) = match (file("tls_cert")?, file("tls_key")?) {
@@ -33,7 +42,8 @@ impl TlsSettings {
             // The certificate file may also contain the key.
             (Some(certificate), None) => (certificate.clone(), certificate),
             (None, key)
-                if is_required || [&key, &client_ca, &ca].into_iter().any(Option::is_some) =>
+                if mode == Mode::Required
+                    || [&key, &client_ca, &ca].into_iter().any(Option::is_some) =>
             {
                 return Err(Failure::usage("TLS requires a certificate, but there is none").with_advice(
                     "name one with --tls-cert FILE and --tls-key FILE, or create one with `stator cert`",
@@ -41,10 +51,11 @@ impl TlsSettings {
             }
             (None, _) => return Ok(None),
         };
+        let is_required = mode != Mode::Optional;
         if client_ca.is_some() && !is_required {
             let text =
                 "with --tls-client-ca, clients could still connect without TLS or a certificate";
-            return Err(Failure::usage(text).with_advice("add --tls required"));
+            return Err(Failure::usage(text).with_advice("remove --tls optional"));
         }
         Ok(Some(Self { files: TlsFiles { certificate, key, client_ca, ca }, is_required }))
     }

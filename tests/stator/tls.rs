@@ -40,8 +40,12 @@ impl Certificate {
         self.file(&format!("{}-key.pem", self.host))
     }
 
-    /// Returns the flags that make a node use this certificate.
+    /// Returns the flags with which a node accepts TLS beside plaintext.
     pub(crate) fn flags(&self) -> Vec<String> {
+        [self.file_flags(), vec!["--tls".to_owned(), "optional".to_owned()]].concat()
+    }
+
+    fn file_flags(&self) -> Vec<String> {
         let [cert, key, ca] = ["--tls-cert", "--tls-key", "--tls-ca"].map(str::to_owned);
         [cert, self.cert(), key, self.key(), ca, self.file("ca.pem")].into()
     }
@@ -63,13 +67,13 @@ fn run_tls(node: &Node, ca_file: &str, arguments: &[&str]) -> Output {
 fn commands_work_with_optional_and_required_tls() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let certificate = Certificate::new(dir.path(), &["127.0.0.1"]);
-    let flags = certificate.flags();
-    let mut cluster = Cluster::with_flags(3, &as_strs(&flags));
+    let mut cluster = Cluster::three();
     let ca = certificate.file("ca.pem");
-    // A rolling restart, as an operator would do it.
-    for node in &mut cluster.nodes[1..] {
+    // A migration that is half done. With a certificate alone, TLS is required.
+    let flags = [certificate.flags(), certificate.file_flags(), certificate.file_flags()];
+    for (node, flags) in cluster.nodes.iter_mut().zip(flags) {
         node.stop();
-        node.start(&["--tls", "required"]);
+        node.start(&as_strs(&flags));
         let ready = || run_tls(node, &ca, &["get", "none", "none"]).status.code() == Some(4);
         wait_until("it is back", || ready().then_some(()));
     }
@@ -98,10 +102,9 @@ fn errors_include_cause_and_advice() {
     let certificate = Certificate::new(&dir.path().join("one"), &["127.0.0.1"]);
     let other = Certificate::new(&dir.path().join("other"), &["127.0.0.1"]);
     let (ca, flags) = (certificate.file("ca.pem"), certificate.flags());
-    let mtls_flags = ["--tls", "required", "--tls-client-ca", &ca];
     let (_dir, node): (TempDir, Node) = Node::standalone(&as_strs(&flags));
     let mut mtls_node = Node::new(dir.path(), "strict");
-    mtls_node.start(&[&as_strs(&flags)[..], &mtls_flags].concat());
+    mtls_node.start(&[as_strs(&certificate.file_flags()), vec!["--tls-client-ca", &ca]].concat());
     let (_other_dir, plaintext_node) = Node::standalone(&[]);
 
     let get = ["get", "carts", "alice"];
@@ -120,7 +123,8 @@ fn errors_include_cause_and_advice() {
     assert!(error.contains("localhost") && error.contains("stator cert"), "{error}");
 
     let files = [certificate.file("ca.pem"), certificate.file("ca-key.pem")];
-    let (_ca_dir, ca_node) = Node::standalone(&["--tls-cert", &files[0], "--tls-key", &files[1]]);
+    let (_ca_dir, ca_node) =
+        Node::standalone(&["--tls-cert", &files[0], "--tls-key", &files[1], "--tls", "optional"]);
     let error = get_error(&ca_node, &ca);
     assert!(error.contains("an authority's") && error.contains("CA:FALSE"), "{error}");
 
@@ -148,8 +152,17 @@ fn incomplete_tls_settings_are_rejected() {
         ),
         (&["--tls-cert", "none.pem"], "none.pem can't be read"),
         (
-            &["--tls-cert", &cert, "--tls-key", &certificate.key(), "--tls-client-ca", &ca],
-            "--tls required",
+            &[
+                "--tls-cert",
+                &cert,
+                "--tls-key",
+                &certificate.key(),
+                "--tls-client-ca",
+                &ca,
+                "--tls",
+                "optional",
+            ],
+            "remove --tls optional",
         ),
     ] {
         let output = run(node.command(flags));
