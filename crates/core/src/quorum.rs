@@ -15,8 +15,8 @@ pub enum Level {
 }
 
 impl Level {
-    /// R and W, unless the request or its bucket sets them.
-    const DEFAULT: Self = Self::Count(2);
+    /// R and W, unless the request or its bucket sets them. Two majorities overlap, however many replicas there are.
+    const DEFAULT: Self = Self::Quorum;
 
     /// The number of responses required when `n` replicas exist.
     const fn to_count(self, n: u8) -> u8 {
@@ -69,8 +69,8 @@ pub enum QuorumMode {
 }
 
 /// The quorums set by a request or a bucket. Unset options fall back from the request to the bucket, and then
-/// to the defaults: `r=2 w=2 dw=w pr=0 pw=0 node_confirms=w region_confirms=1`, sloppy. Replicas count within
-/// one region.
+/// to the defaults: `r=quorum w=quorum dw=w pr=0 pw=0 node_confirms=w region_confirms=1`, sloppy. Replicas
+/// count within one region.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QuorumSettings {
     /// Replicas that must respond to a read.
@@ -330,9 +330,8 @@ struct Total {
     is_requested: bool,
 }
 
-/// Resolves a sub-quorum (`pr` of `r`, `dw` of `w`). If it exceeds the total, the result depends on which of
-/// them the request sets. Setting both is an error, setting only the sub-quorum raises the total, and a
-/// default sub-quorum is capped at the total.
+/// Resolves a sub-quorum (`pr` of `r`, `dw` of `w`). One that exceeds the total raises it, unless the request sets
+/// the total. That caps a bucket's sub-quorum, and is an error beside the request's own.
 fn resolve_sub_quorum(
     count: ReplicaCount,
     name: &'static str,
@@ -342,21 +341,18 @@ fn resolve_sub_quorum(
     total: Total,
 ) -> Result<u8, ImpossibleQuorum> {
     let required = count.resolve(name, requested, bucket, default)?;
-    if required <= total.count {
+    if required <= total.count || !total.is_requested {
         return Ok(required);
     }
     if requested.is_none() {
         return Ok(total.count);
     }
-    if total.is_requested {
-        return Err(ImpossibleQuorum::MoreThanTotal {
-            name,
-            requested: required,
-            total_name: total.name,
-            total: total.count,
-        });
-    }
-    Ok(required)
+    Err(ImpossibleQuorum::MoreThanTotal {
+        name,
+        requested: required,
+        total_name: total.name,
+        total: total.count,
+    })
 }
 
 /// The responses that a quorum needs.

@@ -21,6 +21,7 @@ const UNKNOWN_TIMEOUT: Duration = Duration::from_secs(30);
 const EXPORT_TIMEOUT: Duration = Duration::from_mins(1);
 /// After a cut has healed, the members of other regions answer within this time.
 const RECONNECT_TIME: Duration = Duration::from_secs(10);
+/// The smallest default, among buckets with several replicas.
 const DEFAULT_WRITE_QUORUM: usize = 2;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const EXPORT_ADVICE: &str = "once `stator verify` succeeds, run it again";

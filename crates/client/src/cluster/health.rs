@@ -18,7 +18,7 @@ use crate::human::natural_order;
 use crate::node::{LostChoiceDocument, NodeDocument, NodeReport, UnderReplicatedDocument};
 use crate::zones;
 
-/// How many replicas must answer a request by default.
+/// The default quorum of two or three replicas. It stands in for any other while a node reports no availability.
 const QUORUM: usize = 2;
 /// In a large cluster, a problem that affects more than this many nodes is reported with a count instead of
 /// their names.

@@ -39,13 +39,13 @@ proptest! {
 
     /// Defaults are lowered to the replicas that exist: a single node uses 1/1/1.
     #[test]
-    fn defaults_always_resolve(configured in 1_u8..6, missing in 0_u8..6) {
+    fn defaults_are_majorities(configured in 1_u8..6, missing in 0_u8..6) {
         let existing = configured.saturating_sub(missing).max(1);
         let defaults = QuorumSettings::default();
         let count = ReplicaCount { configured, existing };
         let write = WriteQuorum::resolve(count, &defaults, &defaults).expect("defaults are possible");
         let read = ReadQuorum::resolve(count, &defaults, &defaults).expect("defaults are possible");
-        prop_assert_eq!((write.w(), write.dw(), read.r()), (existing.min(2), existing.min(2), existing.min(2)));
+        prop_assert_eq!([write.w(), write.dw(), read.r()], [existing / 2 + 1; 3]);
     }
 }
 
@@ -74,6 +74,18 @@ fn explicit_sub_quorum_raises_default_total() {
     let quorum = WriteQuorum::resolve(THREE_REPLICAS, &requested, &defaults)
         .expect("pw=3 of n=3 is possible");
     assert_eq!((quorum.w(), quorum.pw(), quorum.dw()), (3, 3, 2));
+}
+
+/// Concurrent changes may leave a bucket with such a pair.
+#[test]
+fn sub_quorum_of_bucket_raises_its_total_but_not_that_of_a_request() {
+    let defaults = QuorumSettings::default();
+    let bucket = QuorumSettings { w: Some(Level::One), pw: Some(Level::All), ..defaults };
+    let requested = QuorumSettings { w: Some(Level::Count(2)), ..defaults };
+    for (request, expected) in [(defaults, [3, 3]), (requested, [2, 2])] {
+        let quorum = WriteQuorum::resolve(THREE_REPLICAS, &request, &bucket).expect("possible");
+        assert_eq!([quorum.w(), quorum.pw()], expected);
+    }
 }
 
 #[test]
