@@ -17,7 +17,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, CommandFactory, Parser, Subcommand};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use stator_client::human;
 
@@ -212,8 +212,12 @@ pub(crate) enum Command {
 /// Parses the command line. On error, prints an explanation and exits.
 pub(crate) fn parse(args: impl Iterator<Item = OsString>) -> Cli {
     let arguments = dashes::normalize(args.collect());
-    Cli::try_parse_from(&arguments)
-        .unwrap_or_else(|error| advice::with_advice(error, &arguments).exit())
+    let parse = || {
+        let mut matches = Cli::command().try_get_matches_from(&arguments)?;
+        endpoints::refuse_passwords(&matches)?;
+        Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut Cli::command()))
+    };
+    parse().unwrap_or_else(|error| advice::with_advice(error, &arguments).exit())
 }
 
 /// Finds the innermost subcommand, and the number of leading arguments that select it.

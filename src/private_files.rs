@@ -4,13 +4,16 @@
 //! This uses the umask, so that it covers files created by every engine and library. The umask is only ever
 //! tightened.
 
-use std::fs::{self, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io;
+use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use rustix::fs::Mode;
 use rustix::process::{getegid, umask};
+
+use crate::failure::Failure;
 
 const GROUP: u32 = 0o070;
 const OTHERS: u32 = 0o007;
@@ -50,6 +53,23 @@ pub(crate) fn restrict_data_dir(data: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Makes the file to which stdout is redirected private, before a secret is printed to it. A file that has other
+/// contents, such as a log, keeps its mode.
+pub(crate) fn restrict_stdout() -> Result<(), Failure> {
+    let restrict = || {
+        let file = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+        let metadata = file.metadata()?;
+        if metadata.is_file() && metadata.len() == 0 && metadata.mode() & (GROUP | OTHERS) != 0 {
+            file.set_permissions(Permissions::from_mode(0o600))?;
+        }
+        io::Result::Ok(())
+    };
+    restrict().map_err(|error| {
+        Failure::new(format!("the output file can't be closed to other accounts: {error}"))
+            .with_advice("redirect the output to a file that you own")
+    })
 }
 
 /// The permission bits that files in `target` must not have. A group keeps its access if the directory was

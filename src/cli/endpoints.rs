@@ -2,6 +2,9 @@
 
 use std::str::FromStr;
 
+use clap::ArgMatches;
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
 use stator_client::{Endpoint, InvalidEndpoint};
 
 /// One endpoint, or several separated by commas.
@@ -20,6 +23,19 @@ impl FromStr for Endpoints {
         }
         text.split(',').map(|text| text.trim().parse()).collect::<Result<_, _>>().map(Self)
     }
+}
+
+/// Refuses credentials in the URL of `--endpoint`, where every account can read them. A variable may have them.
+pub(super) fn refuse_passwords(matches: &ArgMatches) -> Result<(), clap::Error> {
+    let mut values = matches.try_get_raw("endpoint").ok().flatten().into_iter().flatten();
+    if values.any(|value| value.as_encoded_bytes().contains(&b'@'))
+        && matches.value_source("endpoint") == Some(ValueSource::CommandLine)
+    {
+        let text = "--endpoint has a password or token, which other accounts can see in the list of processes: \
+                    put it in STATOR_PASSWORD and name the user with --user, or use STATOR_TOKEN\n";
+        return Err(clap::Error::raw(ErrorKind::ValueValidation, text));
+    }
+    matches.subcommand().map_or(Ok(()), |(_, matches)| refuse_passwords(matches))
 }
 
 #[cfg(test)]

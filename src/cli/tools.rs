@@ -26,7 +26,7 @@ pub(crate) struct ImportArgs {
     /// The bucket
     #[arg(required_unless_present = "all")]
     pub(crate) bucket: Option<OsString>,
-    /// A folder, a .jsonl, .json or .csv file, an RDB file, redis://USER:PASSWORD@HOST:PORT/DB, or - for stdin
+    /// A folder, a .jsonl, .json or .csv file, an RDB file, redis://USER@HOST:PORT/DB with the password in REDISCLI_AUTH, or - for stdin
     #[arg(required = true)]
     pub(crate) source: PathBuf,
     /// The format of the source [default: detected]

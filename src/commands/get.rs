@@ -113,7 +113,7 @@ fn format_siblings(display_name: &str, siblings: &Siblings) -> String {
             let _ = writeln!(text, "--- {number}: deleted or expired, {written_at}");
             continue;
         }
-        let content_type = sibling.content_type.as_deref().unwrap_or("no type");
+        let content_type = sibling.content_type.as_deref().unwrap_or("no type").escape_debug();
         let size = output::size(sibling.value.len() as u64);
         let _ = writeln!(
             text,

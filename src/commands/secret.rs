@@ -12,11 +12,12 @@ use crate::config::{
 };
 use crate::failure::{CommandResult, Exit, Failure};
 use crate::output::line;
-use crate::prompt;
+use crate::{private_files, prompt};
 
 /// Prints a new cluster secret, or the client key or admin token derived from the current secret. Nothing
 /// else is written to stdout.
 pub(super) fn run(args: &SecretArgs) -> CommandResult {
+    private_files::restrict_stdout()?;
     if args.passphrase {
         line(&derive_from_passphrase(&read_passphrase()?)?)?;
         return Ok(Exit::Success);

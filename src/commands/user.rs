@@ -102,6 +102,10 @@ async fn warn_if_no_administrator(client: &Client, changed: Option<&UserDocument
 }
 
 fn changes(settings: UserSettings) -> Result<UserChanges, Failure> {
+    // Before the request, since a token is shown only once.
+    if settings.token {
+        crate::private_files::restrict_stdout()?;
+    }
     Ok(UserChanges {
         grant: settings.grant,
         password: settings.password_file.as_deref().map(read_password).transpose()?,

@@ -76,3 +76,21 @@ fn node_restricts_dirs_of_earlier_release() {
     node.start(&[]);
     assert_eq!(dirs.map(|dir| mode(&dir)), [0o700, 0o700, 0o700, 0o755, 0o755]);
 }
+
+#[test]
+fn secret_that_is_redirected_into_an_empty_file_makes_it_private() {
+    let (dir, node) = Node::standalone(&[]);
+    let token = ["user", "add", "me", "--token", "--grant", "cluster"];
+    for (name, arguments) in [("secret", &["secret"][..]), ("token", &token)] {
+        let file = dir.path().join(name);
+        let setup = format!("{UMASK}; exec > '{}'", file.display());
+        assert_success(&run(in_shell(&setup, &node.cli_command(arguments))));
+        assert_eq!(mode(&file), 0o600);
+    }
+    let log = dir.path().join("log");
+    fs::write(&log, "earlier output\n").expect("writable");
+    set_mode(&log, 0o644);
+    let setup = format!("exec >> '{}'", log.display());
+    assert_success(&run(in_shell(&setup, &node.cli_command(&["secret"]))));
+    assert_eq!(mode(&log), 0o644);
+}

@@ -60,8 +60,7 @@ impl Connection {
             is_encrypted,
             has_replied: false,
         };
-        let password = std::env::var("REDISCLI_AUTH").ok().map(|password| (None, password.into()));
-        if let Some((user, password)) = address.credentials.clone().or(password) {
+        if let Some((user, password)) = address.credentials.clone() {
             let user = user.as_deref();
             let args = [Some(&b"AUTH"[..]), user, Some(&password)];
             redis.call_ok(&args.into_iter().flatten().collect::<Vec<_>>()).await?;
@@ -164,9 +163,7 @@ impl Connection {
         let (server, command) = (&self.server, String::from_utf8_lossy(command));
         let failure = Failure::new(format!("Redis at {server} refuses {command}: {reason}"));
         match reason.split(' ').next() {
-            Some("NOAUTH") => failure.with_advice(
-                "write the password in the address, redis://:PASSWORD@HOST, or set REDISCLI_AUTH",
-            ),
+            Some("NOAUTH") => failure.with_advice("put the password in REDISCLI_AUTH"),
             Some("WRONGPASS") => failure.with_advice("check the user and the password"),
             Some("LOADING") => failure.with_advice("wait until the server has loaded its data"),
             Some("NOPERM") => failure.with_advice(format!(
