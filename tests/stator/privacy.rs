@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 
 use crate::harness::{
-    Cluster, Node, Redis, Request, Response, assert_success, encode, run, wait_until,
+    Cluster, Node, Redis, Request, Response, assert_success, encode, run, stderr, wait_until,
 };
 
 /// Adds the first user, with all permissions, and returns its token.
@@ -169,5 +169,36 @@ fn continued_search_is_complete_and_leaks_no_keys() {
     assert!(!pages.contains("theirs"));
     for key in own_keys {
         assert!(pages.contains(&key), "{key} was not found");
+    }
+}
+
+#[test]
+fn logs_show_the_token_that_locate_shows_and_not_the_key() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut node = Node::new(dir.path(), "n1");
+    node.start_in_shell("export STATOR_LOG=trace", &[]);
+    node.wait_ready();
+    assert_success(&node.cli(&["put", "sessions", "id-of-a-login", "ann"]));
+    assert_success(&node.cli(&["get", "sessions", "id-of-a-login"]));
+    let location = assert_success(&node.cli(&["locate", "sessions", "id-of-a-login"]));
+    node.stop();
+    let log = node.read_log();
+    assert!(!log.contains("id-of-a-login"), "{log}");
+    let (_, rest) = log.split_once("sessions/#").expect("the requests are logged");
+    let token: String = rest.chars().take_while(char::is_ascii_hexdigit).collect();
+    assert!(token.len() > 8 && location.contains(&token), "{token} is not in {location}");
+}
+
+#[test]
+fn password_in_a_url_is_refused_and_not_repeated() {
+    for (line, variable) in [
+        ("get a b --endpoint http://me:hunter2@127.0.0.1:1", "STATOR_PASSWORD"),
+        ("cluster status --endpoint 127.0.0.1:1,http://hunter2@127.0.0.1:1", "STATOR_TOKEN"),
+        ("import redis.0 redis://:hunter2@127.0.0.1:1", "REDISCLI_AUTH"),
+    ] {
+        let output = Cluster::shared().nodes[0].cli(&line.split(' ').collect::<Vec<_>>());
+        let message = stderr(&output);
+        assert_eq!(output.status.code(), Some(2), "{message}");
+        assert!(message.contains(variable) && !message.contains("hunter2"), "{message}");
     }
 }

@@ -194,21 +194,21 @@ impl Counters {
             Observation::GetFinished { key, elapsed, result } => {
                 self.get_micros.add(micros(*elapsed));
                 self.record_get(result.as_ref());
-                tracing::trace!(%key, took = ?elapsed, ?result, "get finished");
+                tracing::trace!(key = key.for_logs(), took = ?elapsed, ?result, "get finished");
             }
             Observation::PutFinished { key, elapsed, result } => {
                 self.put_micros.add(micros(*elapsed));
                 self.record_put(result.as_ref());
-                tracing::trace!(%key, took = ?elapsed, ?result, "put finished");
+                tracing::trace!(key = key.for_logs(), took = ?elapsed, ?result, "put finished");
             }
             Observation::Minted { key, dot, siblings } => {
                 add(&self.minted, 1);
                 self.put_siblings.add(u64::from(*siblings));
-                tracing::trace!(%key, ?dot, siblings, "minted");
+                tracing::trace!(key = key.for_logs(), ?dot, siblings, "minted");
             }
             Observation::Merged { key, siblings } => {
                 add(&self.merged, 1);
-                tracing::trace!(%key, siblings, "merged");
+                tracing::trace!(key = key.for_logs(), siblings, "merged");
             }
             Observation::PeerSuspected(peer) => {
                 add(&self.suspicions, 1);
@@ -233,20 +233,23 @@ impl Counters {
                  set aside, restore a backup, and then run `stator cluster acknowledge-loss`"
             ),
             Observation::HintStored { key, owner } => {
-                tracing::debug!(%key, owner = %name_of(*owner), "a hint was stored");
+                tracing::debug!(key = key.for_logs(), owner = %name_of(*owner), "a hint was stored");
             }
             Observation::HintDelivered { key, owner } => {
-                tracing::debug!(%key, owner = %name_of(*owner), "a hint was delivered");
+                tracing::debug!(key = key.for_logs(), owner = %name_of(*owner), "a hint was delivered");
             }
             Observation::ReadRepaired { key, replica } => {
-                tracing::debug!(%key, replica = %name_of(*replica), "a read repaired a replica");
+                tracing::debug!(key = key.for_logs(), replica = %name_of(*replica), "a read repaired a replica");
             }
             Observation::Exchanged { peer, partition, transferred } => {
                 let partition = partition.get();
                 tracing::debug!(peer = %name_of(*peer), partition, ?transferred, "a partition was compared");
             }
             Observation::DamageHealed { key } => {
-                tracing::warn!(%key, "a damaged object was replaced by its peers' states");
+                tracing::warn!(
+                    key = key.for_logs(),
+                    "a damaged object was replaced by its peers' states"
+                );
             }
             Observation::TreeDrifted(partition) => {
                 tracing::error!(

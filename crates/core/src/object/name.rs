@@ -374,8 +374,13 @@ impl ObjectKey {
         Ok(Self::new(BucketName::new(bucket.into())?, Key::new(key.into())?))
     }
 
-    /// The name as text, truncated for logs.
+    /// The bucket and the object's token, which `stator locate` shows too. A key may be a secret, such as a login's id.
     pub fn for_logs(&self) -> String {
+        format!("{}/#{}", self.bucket(), self.head().token())
+    }
+
+    /// The name as text, truncated for the audit log.
+    pub fn for_audit(&self) -> String {
         let name = self.to_string();
         match name.char_indices().nth(Self::MAX_LOGGED_CHARS) {
             Some((end, _)) => format!("{}…", &name[..end]),

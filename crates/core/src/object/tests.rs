@@ -512,8 +512,8 @@ fn counts_strong_values_without_decoding() {
 }
 
 #[test]
-fn long_keys_are_truncated_for_logs() {
+fn long_keys_are_truncated_for_the_audit_log() {
     let key = |name: &str| ObjectKey::from_names("carts", name.to_owned()).expect("short names");
-    assert_eq!(key("milk").for_logs(), key("milk").to_string());
-    assert_eq!(key(&"k".repeat(5000)).for_logs().chars().count(), 101);
+    assert_eq!(key("milk").for_audit(), key("milk").to_string());
+    assert_eq!(key(&"k".repeat(5000)).for_audit().chars().count(), 101);
 }

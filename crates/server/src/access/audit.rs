@@ -288,11 +288,12 @@ pub(super) fn describe_change(request: &AdminRequest) -> Option<String> {
                 None => text,
             }
         }
+        AdminRequest::RecordRestore => "begin to restore a backup".to_owned(),
         AdminRequest::RemoveUser(name) => format!("remove user {name}"),
         AdminRequest::ResetAccess => "remove all users".to_owned(),
         AdminRequest::MergeAccess(_) => "restore users and limits from a backup".to_owned(),
-        AdminRequest::LimitBucket { bucket, limits } => {
-            format!("limit bucket {bucket}: {limits:?}")
+        AdminRequest::LimitBucket { bucket, changes } => {
+            format!("limit bucket {bucket}: {changes:?}")
         }
     })
 }

@@ -171,7 +171,7 @@ impl GuardedBackend {
             .iter()
             .try_for_each(|&permission| caller.authorize(&access, permission, resource));
         self.audit_denial(result, || match resource {
-            Resource::Key(key) => key.for_logs(),
+            Resource::Key(key) => key.for_audit(),
             Resource::AnyKey(bucket) | Resource::AllKeys(bucket) => bucket.to_string(),
             Resource::Cluster => "cluster".to_owned(),
         })
