@@ -21,7 +21,12 @@ pub(super) fn run(data: &Path) -> CommandResult {
             aside.display()
         ))?;
     }
-    if loss.quarantine_path.is_none() && loss.lost.is_empty() {
+    if loss.was_missing {
+        line(
+            "The store was missing, so the node has an empty one now. All objects that only it had are lost.",
+        )?;
+    }
+    if !loss.was_missing && loss.quarantine_path.is_none() && loss.lost.is_empty() {
         line("Nothing is known to be lost, and all data is readable, so nothing was changed.")?;
     } else {
         line("The loss is accepted: start the node.")?;

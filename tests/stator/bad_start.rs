@@ -123,6 +123,37 @@ fn rejects_store_of_another_node() {
 }
 
 #[test]
+fn only_replica_starts_on_a_missing_or_older_store_only_after_accept_loss() {
+    let (dir, mut node) = Node::standalone(&[]);
+    let store = node.data.join("store");
+    let copy = dir.path().join("copy");
+    let mut accept_loss = stator(&["accept-loss", "--data"]);
+    accept_loss.arg(&node.data);
+    assert_success(&node.cli(&["put", "carts", "alice", "milk"]));
+    node.stop();
+    let copied = Command::new("cp").arg("-R").args([&store, &copy]).status();
+    assert!(copied.expect("there is a cp").success());
+    node.start(&[]);
+    node.stop();
+    node.lose_store();
+    std::fs::rename(&copy, &store).expect("writable");
+    for (cause, status) in [("is a copy from before", 200), ("is missing or empty", 404)] {
+        // A refused start must not make the next one succeed.
+        for _ in 0..2 {
+            assert_fails(node.command(&[]), 1, cause);
+        }
+        assert_success(&accept_loss.output().expect("the binary was built"));
+        node.start(&[]);
+        node.wait_ready();
+        wait_until("the store is served", || {
+            (node.send(&Request::get("/v1/kv/carts/alice")).status == status).then_some(())
+        });
+        node.stop();
+        node.lose_store();
+    }
+}
+
+#[test]
 fn wrong_secret_cannot_join_and_init_is_idempotent() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let secret = |name: &str| {

@@ -68,7 +68,7 @@ pub use bind::bind;
 pub use clients::ClientConnection;
 pub use clock::cluster_time;
 pub use config::{DiskReserve, Engine, FoundingMode, NodeConfig};
-pub use error::StartError;
+pub use error::{Rollback, StartError};
 pub use handle::{NodeHandle, Readiness, ResponseFuture};
 pub use key_locks::KeyGuard;
 pub use log_limit::LogLimit;

@@ -14,7 +14,7 @@ use stator_core::replica::readable;
 use stator_core::shard::StoreCondition;
 use stator_store::{DiskSettings, OpenedStore, open_on_disk};
 
-use crate::error::StartError;
+use crate::error::{Rollback, StartError};
 use crate::identity::{DataDir, Identity};
 
 const KEY: &[u8] = b"owner";
@@ -135,6 +135,19 @@ pub(crate) fn open_claimed(
         None => "check that its disk is mounted, and that no file was moved away".to_owned(),
     };
     Err(StartError::Config(format!("{} has no store: {advice}", path.display())))
+}
+
+/// Checks that a store isn't another node's, and finds out whether it is behind the identity. An unreadable record is
+/// left to the salvage.
+pub(crate) fn find_rollback(
+    data_dir: &DataDir,
+    identity: &Identity,
+    store: &dyn Store,
+) -> Result<Option<Rollback>, StartError> {
+    let Ok(record) = OwnerRecord::read(store) else { return Ok(None) };
+    let Some(owner) = record else { return Ok(identity.had_store().then_some(Rollback::Missing)) };
+    check_owner(data_dir, identity, owner)?;
+    Ok((owner.boot < identity.store_boot).then_some(Rollback::Older))
 }
 
 /// Whether the store's owner record is readable, so that [`open_claimed`] has checked it.

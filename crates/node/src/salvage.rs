@@ -127,7 +127,13 @@ pub(crate) fn salvage(
 ) -> Result<(Arc<dyn Store>, Option<PathBuf>), StartError> {
     let OpenedStore { store, gap, suspect_reason, needs_conversion, is_segment_missing, .. } =
         opened;
-    let reason = gap.map(|gap| gap.to_string()).or(suspect_reason);
+    // Like a gap, a rollback may have lost any write. A start deals with it when it claims the store.
+    let rollback = match loss {
+        Loss::Accepted => owner::find_rollback(data_dir, identity, &*store)?,
+        Loss::NotAccepted => None,
+    };
+    let gap = gap.map(|gap| gap.to_string()).or(rollback.map(|rollback| format!("it {rollback}")));
+    let reason = gap.clone().or(suspect_reason);
     let store_error = |source| StartError::Salvage { store: data_dir.store(), source };
     let reason = match reason {
         None => unnoticed_damage(&*store, loss).map_err(store_error)?,

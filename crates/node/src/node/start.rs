@@ -33,7 +33,7 @@ use crate::clients::ClientListener;
 use crate::clock::Clock;
 use crate::config::{Engine, FoundingMode, NodeConfig};
 use crate::disk;
-use crate::error::StartError;
+use crate::error::{Rollback, StartError};
 use crate::failure::Failure;
 use crate::first_release;
 use crate::handle::{InFlight, NodeCounters, NodeHandle, Shared};
@@ -47,7 +47,7 @@ use crate::owner::{self, ClaimOutcome};
 use crate::peer_contact::PeerContact;
 use crate::pubsub_peers::PubSubPeers;
 use crate::reader_slots::ReaderSlots;
-use crate::salvage::{Loss, salvage};
+use crate::salvage::{Loss, ownership, salvage};
 use crate::scrubber::Scrubber;
 use crate::shard::{ShardParts, Shards};
 use crate::shutdown::Shutdown;
@@ -214,7 +214,7 @@ fn reconcile_with_ring(config: &mut NodeConfig, identity: &Identity) -> Result<(
         tracing::warn!("--name {} has no effect: this node is {name} in its cluster", config.name);
         config.name.clone_from(name);
     }
-    if config.zone != *zone {
+    if !config.zone.is_empty() && config.zone != *zone {
         let new = shell_word(&config.zone);
         tracing::info!("{name} stays in zone {zone}: `stator cluster zone {name} {new}` moves it");
     }
@@ -255,13 +255,25 @@ fn open_store(
 }
 
 /// Opens the store and marks it as this node's. A store restored from an earlier boot's copy is treated as
-/// lost (rule 19): it is quarantined and replaced by an empty one.
+/// lost (rule 19): it is quarantined and replaced by an empty one, unless no other replica could refill that.
 fn claim_store(
     engine: &Engine,
     data_dir: &DataDir,
     identity: &mut Identity,
 ) -> Result<(Arc<dyn Store>, ClaimOutcome), StartError> {
+    let lost = |rollback| StartError::OnlyStoreLost { path: data_dir.root().to_owned(), rollback };
+    let has_only_copy = *engine != Engine::Memory && has_only_copy(identity);
+    if has_only_copy {
+        data_dir.resume_salvage()?;
+        // Opening it would create one, in the place of the store that the operator is to put back.
+        if !stator_store::exists_in(&data_dir.store()) {
+            return Err(lost(Rollback::Missing));
+        }
+    }
     let store = open_store(engine, data_dir, identity)?;
+    if has_only_copy && let Some(rollback) = owner::find_rollback(data_dir, identity, &*store)? {
+        return Err(lost(rollback));
+    }
     match owner::claim(data_dir, identity, &*store) {
         Err(StartError::OlderStore { actual, expected, .. }) => {
             drop(store);
@@ -278,6 +290,12 @@ fn claim_store(
         }
         result => result.map(|claim| (store, claim)),
     }
+}
+
+/// Whether the node may have data that no other replica has.
+fn has_only_copy(identity: &Identity) -> bool {
+    ownership(identity)
+        .is_some_and(|ownership| ownership.has_sole_partition() && !ownership.ring.awaits_members)
 }
 
 fn log_startup(config: &NodeConfig, identity: &Identity, claim: ClaimOutcome, data_dir: &DataDir) {

@@ -6,22 +6,24 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use stator_core::protocol::store::{Batch, Keyspace, Store, StoreError};
-use stator_core::replica::salvage::Ownership;
+use stator_core::replica::salvage::{Damage, Ownership};
 use stator_core::replica::{
     StoreKey, change_log_rows, drop_lost_objects, key_index_rows, mark_quarantined,
 };
-use stator_store::{DiskSettings, find_damaged_values};
+use stator_store::{DiskSettings, find_damaged_values, open_on_disk};
 
-use super::{Loss, ownership, salvage};
-use crate::error::StartError;
+use super::{DamageReport, Loss, ownership, record_losses, salvage};
+use crate::error::{Rollback, StartError};
 use crate::first_release;
 use crate::identity::{DataDir, Identity};
-use crate::owner::open_claimed;
+use crate::owner::find_rollback;
 
 /// The loss that [`accept_loss`] has found. The caller lists the objects before it drops them, so that no interruption
 /// loses their names.
 #[must_use]
 pub struct AcceptedLoss {
+    /// Whether there was no store, so that all objects are lost.
+    pub was_missing: bool,
     /// Where the damaged files were set aside, if any were.
     pub quarantine_path: Option<PathBuf>,
     /// The names of the objects known to be lost.
@@ -62,10 +64,17 @@ pub fn accept_loss(path: &Path) -> Result<AcceptedLoss, StartError> {
     data_dir.resume_salvage()?;
     first_release::convert_store(&data_dir)?;
     let settings = DiskSettings::default();
-    let opened = open_claimed(&data_dir, &identity, &settings)?;
-    let (store, quarantine_path) =
-        salvage(opened, Loss::Accepted, &settings, &data_dir, &identity)?;
+    let opened = open_on_disk(&data_dir.store(), &settings)?;
     let store_error = |source| StartError::Store { path: data_dir.store(), source };
+    let rollback = find_rollback(&data_dir, &identity, &*opened.store)?;
+    let is_damaged = opened.gap.is_some() || opened.suspect_reason.is_some();
+    let was_missing = rollback == Some(Rollback::Missing) && !is_damaged;
+    let (store, quarantine_path) = if was_missing {
+        record_total_loss(&*opened.store, ownership, &identity).map_err(store_error)?;
+        (opened.store, None)
+    } else {
+        salvage(opened, Loss::Accepted, &settings, &data_dir, &identity)?
+    };
     // A copy has read all values already.
     if quarantine_path.is_none() {
         quarantine_damaged_values(&*store, ownership).map_err(store_error)?;
@@ -75,7 +84,18 @@ pub fn accept_loss(path: &Path) -> Result<AcceptedLoss, StartError> {
         quarantine_path.or_else(|| data_dir.store_quarantined_after(identity.store_boot));
     let mut removal = Batch::new();
     let lost = drop_lost_objects(&*store, ownership, &mut removal).map_err(store_error)?;
-    Ok(AcceptedLoss { quarantine_path, lost, removal, store, data_dir })
+    Ok(AcceptedLoss { was_missing, quarantine_path, lost, removal, store, data_dir })
+}
+
+/// Makes an empty store the node's own. Its rounds start above every version that the lost one may have issued.
+fn record_total_loss(
+    store: &dyn Store,
+    ownership: Ownership<'_>,
+    identity: &Identity,
+) -> Result<(), StoreError> {
+    let action = |partition| (partition, ownership.action(partition, Damage::Keys));
+    let damaged = ownership.ring.partitions.all().map(action).collect();
+    record_losses(store, &DamageReport { damaged, ..DamageReport::default() }, identity)
 }
 
 /// Finds the lost values that no request has met yet, which would otherwise take another stop.

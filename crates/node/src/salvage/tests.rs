@@ -168,6 +168,7 @@ fn ring() -> Ring {
         forced: BTreeSet::new(),
         cancellation: None,
         reinstated: 0,
+        awaits_members: false,
         converted: Databases::default(),
         strong_databases: false,
         table,
