@@ -218,3 +218,26 @@ fn import_fails_if_its_bucket_is_dropped() {
         stderr(&output)
     );
 }
+
+/// Without chunks, a listing that broke off would look complete.
+#[test]
+fn listing_over_http_1_0_has_a_length_or_is_refused() {
+    let node = &Cluster::shared().nodes[0];
+    for number in 0..40 {
+        let key = format!("{number:02}{}", "k".repeat(30_000));
+        assert_eq!(node.send(&Request::put(format!("/v1/kv/old-proxy/{key}"), "v")).status, 204);
+    }
+    let list = |query: &str| {
+        let mut socket = std::net::TcpStream::connect(&node.http).expect("the node listens");
+        write!(socket, "GET /v1/kv/old-proxy{query} HTTP/1.0\r\nHost: localhost\r\n\r\n")
+            .expect("the node reads");
+        std::io::read_to_string(socket).expect("the node answers")
+    };
+    let short = list("?limit=2");
+    assert!(
+        short.starts_with("HTTP/1.0 200") && short.contains("content-length: 60"),
+        "{short:.300}"
+    );
+    let long = list("");
+    assert!(long.starts_with("HTTP/1.0 400") && long.contains("HTTP/1.1"), "{long:.300}");
+}

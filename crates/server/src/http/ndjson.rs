@@ -6,6 +6,9 @@
 //! A proxy may turn an aborted connection into a clean end of stream, so a client can request an end mark: a
 //! final line that is only sent if the response is complete. The mark is requested with a header, because
 //! older nodes ignore unknown headers but reject unknown query parameters.
+//!
+//! HTTP/1.0 has no chunks, so there an aborted stream looks like a complete one. Without an end mark, its client gets
+//! the whole response with its length, or a refusal.
 
 use std::io;
 
@@ -15,15 +18,23 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
 
 use crate::http::json;
-use crate::http::problem::{HandlerResult, Intent, Problem};
+use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::request_headers::RareHeaders;
 
 const MEDIA_TYPE: &str = "application/x-ndjson";
 /// Requests the end mark, or confirms in a response that it will be sent.
 const END_MARK: HeaderName = HeaderName::from_static("stator-end-mark");
 const END_LINE: &[u8] = b"{\"end\":true}\n";
+
+/// The longest response that is collected for a client of HTTP/1.0.
+const MAX_COLLECTED_BYTES: usize = 1 << 20;
+
+/// Marks a response whose client can tell only from the end of the stream that it has all lines.
+#[derive(Clone, Copy)]
+struct EndsWithStream;
 
 /// A producer of streamed lines.
 pub(super) trait Source: Send + 'static {
@@ -46,6 +57,9 @@ pub(super) async fn respond<S: Source>(mut source: S) -> HandlerResult {
     let first = Some(source.step().await?).filter(|lines| !lines.is_empty());
     let rest = stream::unfold(State::Running(Box::new(source)), next);
     let mut response = Response::new(Body::from_stream(stream::iter(first.map(Ok)).chain(rest)));
+    if S::INTENT == Intent::Read {
+        response.extensions_mut().insert(EndsWithStream);
+    }
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
@@ -84,6 +98,23 @@ pub(super) fn with_end_mark(mut response: Response) -> Response {
     response.headers_mut().insert(END_MARK, HeaderValue::from_static("true"));
     let end = stream::iter([Ok(Bytes::from_static(END_LINE))]);
     response.map(|body| Body::from_stream(body.into_data_stream().chain(end)))
+}
+
+/// Gives a streamed listing a length, for a client of HTTP/1.0.
+pub(super) async fn with_length(response: Response) -> HandlerResult {
+    if response.extensions().get::<EndsWithStream>().is_none() {
+        return Ok(response);
+    }
+    let (parts, body) = response.into_parts();
+    match Limited::new(body, MAX_COLLECTED_BYTES).collect().await {
+        Ok(collected) => Ok(Response::from_parts(parts, collected.to_bytes().into())),
+        Err(error) if error.is::<LengthLimitError>() => {
+            let detail = "over HTTP/1.0, a listing of more than 1 MiB would look complete even if it broke off: use \
+                          HTTP/1.1 (in nginx, set `proxy_http_version 1.1`), a smaller `limit`, or `Stator-End-Mark: true`";
+            Err(Problem::new(kind::HTTP_VERSION, detail))
+        }
+        Err(_) => Err(Problem::new(kind::OVERLOADED, "the listing broke off: try again")),
+    }
 }
 
 pub(super) fn line(document: &impl serde::Serialize) -> Vec<u8> {

@@ -10,7 +10,7 @@ use axum::extract::Request;
 use axum::response::Response;
 use futures_util::future::BoxFuture;
 use http::header::{CONNECTION, CONTENT_LENGTH};
-use http::{HeaderMap, HeaderName, Method};
+use http::{HeaderMap, HeaderName, Method, Version};
 use stator_core::access;
 use stator_db::Resources;
 
@@ -245,10 +245,13 @@ impl Router {
             return Ok(response);
         }
         let wants_end_mark = ndjson::wants_end_mark(request.headers());
+        let has_chunks = request.version() > Version::HTTP_10;
         let (result, workspace) = handler(api, std::mem::take(request), admission).await;
         let mut response = result?;
         if wants_end_mark {
             response = ndjson::with_end_mark(response);
+        } else if !has_chunks {
+            response = Box::pin(ndjson::with_length(response)).await?;
         }
         let bytes = body_bytes(&response);
         if bytes > 0 && intent == Intent::Read && !workspace.try_grow(bytes) {

@@ -29,6 +29,7 @@ pub(crate) const CURSOR_INVALID: Kind = kind(400, "cursor-invalid", "The cursor 
 pub(crate) const DEADLINE_INVALID: Kind = kind(400, "deadline-invalid", "The deadline is invalid");
 pub(crate) const POSITION_INVALID: Kind = kind(400, "position-invalid", "The position is invalid");
 pub(crate) const HOST_INVALID: Kind = kind(400, "host-invalid", "Not exactly one Host header");
+pub(crate) const HTTP_VERSION: Kind = kind(400, "http-version", "This listing needs HTTP/1.1");
 pub(crate) const KEY_EMPTY: Kind = kind(400, "key-empty", "The key is empty");
 pub(crate) const METADATA_INVALID: Kind = kind(400, "metadata-invalid", "The metadata is invalid");
 pub(crate) const NODE_UNKNOWN: Kind = kind(400, "node-unknown", "No such node");
