@@ -4,12 +4,13 @@
 //! node. So a removal overrides everything created before it, a revoked password or token stays revoked, and
 //! for each permission and scope the latest grant or revocation wins, regardless of other changes.
 //!
-//! Without users, all requests are allowed. Once the first user is created, access is *enforced*. It stays
+//! Without users, only a listener on loopback allows all requests. Once the first user is created, access is *enforced*. It stays
 //! enforced even if all users are removed, until an operator resets access control.
 
 mod change;
 mod denied;
 mod grant;
+mod limits;
 mod sign_outs;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,10 +21,10 @@ use std::sync::Arc;
 pub use change::{ChangeError, Revocation, UserChange};
 pub use denied::Denied;
 pub use grant::{Grant, InvalidGrant, Permission, Scope};
+pub use limits::{LimitChange, Limits, StampedLimits};
 pub use sign_outs::{SessionId, SignOuts};
 
-use crate::bucket::Moment;
-use crate::identity::NodeId;
+use crate::bucket::{Moment, NEVER};
 use crate::object::{BucketName, ObjectKey};
 use crate::time::{Stamp, WallTime};
 
@@ -143,17 +144,6 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Usage limits for one user, or for all users of one bucket. `None` means unlimited.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Limits {
-    /// Requests per second, per node.
-    pub requests: Option<u32>,
-    /// The maximum size of a value.
-    pub object_bytes: Option<u64>,
-    /// The maximum total size of a bucket's objects, not counting replicas.
-    pub stored_bytes: Option<u64>,
-}
-
 /// A user, from its creation to its removal.
 #[derive(Clone, Debug, PartialEq)]
 pub struct User {
@@ -163,7 +153,7 @@ pub struct User {
     pub secrets: BTreeMap<SecretId, Option<Secret>>,
     /// Whether each permission is granted or revoked, and since when.
     pub grants: BTreeMap<Grant, (bool, Moment)>,
-    pub limits: (Limits, Moment),
+    pub limits: StampedLimits,
     pub sign_outs: SignOuts,
 }
 
@@ -187,9 +177,7 @@ impl User {
                 *ours = *theirs;
             }
         }
-        if other.limits.1 > self.limits.1 {
-            self.limits = other.limits;
-        }
+        self.limits.merge(&other.limits);
         self.sign_outs.merge(&other.sign_outs);
     }
 }
@@ -235,7 +223,7 @@ impl UserEntry {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Access {
     pub names: BTreeMap<UserName, UserEntry>,
-    pub limits: BTreeMap<BucketName, (Limits, Moment)>,
+    pub limits: BTreeMap<BucketName, StampedLimits>,
     /// When access control was last reset. Users created earlier are ignored.
     pub reset_at: Option<Moment>,
     pub operator_sign_outs: SignOuts,
@@ -270,15 +258,12 @@ impl Access {
             !entry.is_empty()
         });
         for (bucket, theirs) in &other.limits {
-            let ours = self.limits.entry(bucket.clone()).or_insert(*theirs);
-            if theirs.1 > ours.1 {
-                *ours = *theirs;
-            }
+            self.limits.entry(bucket.clone()).or_insert(*theirs).merge(theirs);
         }
         *self != before
     }
 
-    /// Whether permissions are checked. If not, all requests are allowed.
+    /// Whether the cluster has users, so that permissions are checked on every listener.
     pub fn is_enforced(&self) -> bool {
         !self.names.is_empty()
     }
@@ -364,9 +349,22 @@ impl Access {
         })
     }
 
+    /// The limits that all users of a bucket share.
+    pub fn bucket_limits(&self, bucket: &BucketName) -> Option<Limits> {
+        self.limits.get(bucket).map(|limits| limits.values)
+    }
+
+    /// Gives the limits of each user and bucket a single stamp. See [`StampedLimits::grouped`].
+    pub fn group_limits(&mut self) {
+        let users = self.names.values_mut().filter_map(|entry| entry.user.as_mut());
+        for limits in users.map(|user| &mut user.limits).chain(self.limits.values_mut()) {
+            *limits = limits.grouped();
+        }
+    }
+
     /// The buckets whose size is limited.
     pub fn size_limited_buckets(&self) -> impl Iterator<Item = &BucketName> {
-        let limited = self.limits.iter().filter(|(_, (limits, _))| limits.stored_bytes.is_some());
+        let limited = self.limits.iter().filter(|(_, limits)| limits.values.stored_bytes.is_some());
         limited.map(|(bucket, _)| bucket)
     }
 
@@ -377,11 +375,11 @@ impl Access {
 
     fn moments(&self) -> BTreeSet<Moment> {
         let mut moments: BTreeSet<Moment> = self.reset_at.into_iter().collect();
-        moments.extend(self.limits.values().map(|(_, at)| *at));
+        moments.extend(self.limits.values().map(StampedLimits::latest_change));
         for entry in self.names.values() {
             moments.extend(entry.removed_at);
             let Some(user) = &entry.user else { continue };
-            moments.extend([user.created_at, user.limits.1]);
+            moments.extend([user.created_at, user.limits.latest_change()]);
             moments.extend(user.grants.values().map(|(_, at)| *at));
         }
         moments
@@ -401,19 +399,18 @@ impl Access {
         let encode_moment = |(stamp, node): Moment| {
             [stamp.to_bits().to_be_bytes(), node.get().to_be_bytes()].concat()
         };
-        let earliest = (Stamp::default(), NodeId::new(0));
-        update(&encode_moment(self.reset_at.unwrap_or(earliest)));
+        update(&encode_moment(self.reset_at.unwrap_or(NEVER)));
         self.operator_sign_outs.sessions().for_each(|session| update(&session.0.to_be_bytes()));
-        for (bucket, (_, at)) in &self.limits {
+        for (bucket, limits) in &self.limits {
             update(bucket.as_bytes());
-            update(&encode_moment(*at));
+            limits.distinct_changes().iter().for_each(|&at| update(&encode_moment(at)));
         }
         for (name, entry) in &self.names {
             update(name.as_str().as_bytes());
-            update(&encode_moment(entry.removed_at.unwrap_or(earliest)));
+            update(&encode_moment(entry.removed_at.unwrap_or(NEVER)));
             let Some(user) = &entry.user else { continue };
             update(&encode_moment(user.created_at));
-            update(&encode_moment(user.limits.1));
+            user.limits.distinct_changes().iter().for_each(|&at| update(&encode_moment(at)));
             user.sign_outs.sessions().for_each(|session| update(&session.0.to_be_bytes()));
             for (id, secret) in &user.secrets {
                 update(&[&id.0.to_be_bytes()[..], &[u8::from(secret.is_some())]].concat());

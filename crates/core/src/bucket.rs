@@ -1,8 +1,8 @@
 //! The properties of a bucket: how many replicas, which quorums, and how conflicts are resolved.
 //!
 //! Properties spread by gossip and are merged. If two nodes create a bucket concurrently, the earlier
-//! creation determines the immutable properties (`n` and `conflicts`). The others are divided into
-//! [`PropertyGroup`]s, and the latest change to each group wins. A creation may lose in a split, so a bucket
+//! creation determines the immutable properties (`n` and `conflicts`). Of each other
+//! [`Property`], the latest change wins. A creation may lose in a split, so a bucket
 //! also records which immutable properties a client was promised ([`Choices`], rule 7).
 
 use std::time::Duration;
@@ -33,38 +33,64 @@ pub struct MutableProperties {
     pub max_siblings: u32,
 }
 
-/// Properties that must be consistent with each other, and therefore change together.
+/// One of the [`MutableProperties`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum PropertyGroup {
-    /// `r` and `pr`.
-    Reads,
-    /// `w`, `pw`, `dw`, `node_confirms` and `region_confirms`.
-    Writes,
+pub enum Property {
+    R,
+    Pr,
+    W,
+    Pw,
+    Dw,
+    NodeConfirms,
+    RegionConfirms,
     Mode,
     Ttl,
     MaxSiblings,
 }
 
-impl PropertyGroup {
-    /// All groups. Append new ones at the end, because this is their order on the wire.
-    pub const ALL: [Self; 5] =
-        [Self::Reads, Self::Writes, Self::Mode, Self::Ttl, Self::MaxSiblings];
+impl Property {
+    /// All properties. Append new ones at the end, because this is their order on the wire.
+    pub const ALL: [Self; 10] = [
+        Self::R,
+        Self::Pr,
+        Self::W,
+        Self::Pw,
+        Self::Dw,
+        Self::NodeConfirms,
+        Self::RegionConfirms,
+        Self::Mode,
+        Self::Ttl,
+        Self::MaxSiblings,
+    ];
+
+    /// The position of the stamp that the property shares with others before the fourth data format.
+    const fn group(self) -> usize {
+        match self {
+            Self::R | Self::Pr => 0,
+            Self::W | Self::Pw | Self::Dw | Self::NodeConfirms | Self::RegionConfirms => 1,
+            Self::Mode => 2,
+            Self::Ttl => 3,
+            Self::MaxSiblings => 4,
+        }
+    }
 }
 
 impl MutableProperties {
-    /// Copies one group of properties from `other`.
-    pub const fn copy_group(&mut self, group: PropertyGroup, other: &Self) {
-        let (ours, theirs) = (&mut self.quorum, &other.quorum);
-        match group {
-            PropertyGroup::Reads => (ours.r, ours.pr) = (theirs.r, theirs.pr),
-            PropertyGroup::Writes => {
-                (ours.w, ours.pw) = (theirs.w, theirs.pw);
-                (ours.dw, ours.node_confirms) = (theirs.dw, theirs.node_confirms);
-                ours.region_confirms = theirs.region_confirms;
-            }
-            PropertyGroup::Mode => ours.mode = theirs.mode,
-            PropertyGroup::Ttl => self.ttl = other.ttl,
-            PropertyGroup::MaxSiblings => self.max_siblings = other.max_siblings,
+    /// Copies one property from `other`.
+    pub const fn copy(&mut self, property: Property, other: &Self) {
+        let ours = &mut self.quorum;
+        let theirs = &other.quorum;
+        match property {
+            Property::R => ours.r = theirs.r,
+            Property::Pr => ours.pr = theirs.pr,
+            Property::W => ours.w = theirs.w,
+            Property::Pw => ours.pw = theirs.pw,
+            Property::Dw => ours.dw = theirs.dw,
+            Property::NodeConfirms => ours.node_confirms = theirs.node_confirms,
+            Property::RegionConfirms => ours.region_confirms = theirs.region_confirms,
+            Property::Mode => ours.mode = theirs.mode,
+            Property::Ttl => self.ttl = other.ttl,
+            Property::MaxSiblings => self.max_siblings = other.max_siblings,
         }
     }
 }
@@ -119,14 +145,20 @@ impl BucketProperties {
 /// When a change was made, and by which node.
 pub type Moment = (Stamp, NodeId);
 
-/// When each [`PropertyGroup`] of a bucket's properties was last changed, and by which node.
+/// Precedes every change.
+pub const NEVER: Moment = (Stamp::from_bits(0), NodeId::new(0));
+
+/// When each [`Property`] of a bucket was last changed, and by which node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LastChanges(pub [Moment; PropertyGroup::ALL.len()]);
+pub struct LastChanges(pub [Moment; Property::ALL.len()]);
+
+/// The stamps of a bucket before the fourth data format, each of which covers a group of properties.
+pub type GroupChanges = [Moment; 5];
 
 impl LastChanges {
-    /// Marks all groups as changed at `at`.
+    /// Marks all properties as changed at `at`.
     pub const fn all(at: Moment) -> Self {
-        Self([at; PropertyGroup::ALL.len()])
+        Self([at; Property::ALL.len()])
     }
 
     pub fn latest(&self) -> Moment {
@@ -134,10 +166,28 @@ impl LastChanges {
         others.into_iter().fold(first, Moment::max)
     }
 
-    /// The moment of the last change, if it is the same for all groups.
+    /// The moment of the last change, if it is the same for all properties.
     pub fn common(&self) -> Option<Moment> {
         let [first, others @ ..] = self.0;
         others.iter().all(|&other| other == first).then_some(first)
+    }
+
+    pub fn from_groups(groups: GroupChanges) -> Self {
+        Self(Property::ALL.map(|property| groups[property.group()]))
+    }
+
+    /// The latest change in each group.
+    pub fn groups(&self) -> GroupChanges {
+        let mut groups = [NEVER; _];
+        for (property, changed_at) in Property::ALL.into_iter().zip(self.0) {
+            groups[property.group()] = changed_at.max(groups[property.group()]);
+        }
+        groups
+    }
+
+    /// The stamps as a release before the fourth data format keeps them.
+    pub fn grouped(&self) -> Self {
+        Self::from_groups(self.groups())
     }
 }
 
@@ -195,7 +245,7 @@ pub struct BucketFact {
 }
 
 impl BucketFact {
-    /// Merges another node's record: the earliest creation and the latest change to each group win.
+    /// Merges another node's record: the earliest creation and the latest change to each property win.
     /// Commutative, associative and idempotent. Returns whether anything changed.
     pub fn merge(&mut self, other: &Self) -> bool {
         let before = *self;
@@ -203,24 +253,19 @@ impl BucketFact {
             (self.created_at, self.fixed, self.cluster_replicas) =
                 (other.created_at, other.fixed, other.cluster_replicas);
         }
-        for (index, group) in PropertyGroup::ALL.into_iter().enumerate() {
-            if other.last_changes.0[index] > self.last_changes.0[index] {
-                self.set_group(group, &other.mutable, other.last_changes.0[index]);
+        for (property, changed_at) in Property::ALL.into_iter().zip(other.last_changes.0) {
+            if changed_at > self.last_changes.0[property as usize] {
+                self.set(property, &other.mutable, changed_at);
             }
         }
         self.choices.merge(&other.choices);
         *self != before
     }
 
-    /// Sets one group from `properties`.
-    pub const fn set_group(
-        &mut self,
-        group: PropertyGroup,
-        properties: &MutableProperties,
-        at: Moment,
-    ) {
-        self.mutable.copy_group(group, properties);
-        self.last_changes.0[group as usize] = at;
+    /// Sets one property from `values`.
+    pub const fn set(&mut self, property: Property, values: &MutableProperties, at: Moment) {
+        self.mutable.copy(property, values);
+        self.last_changes.0[property as usize] = at;
     }
 }
 

@@ -46,6 +46,8 @@ features! {
     ConditionalRemovals = Level(7),
     /// The node reads [`DataFormat::THIRD`].
     ThirdFormat = Level(8),
+    /// The node reads [`DataFormat::FOURTH`].
+    FourthFormat = Level(9),
 }
 
 /// The format number of a data directory. A release refuses directories with a higher number than it knows
@@ -60,12 +62,17 @@ impl DataFormat {
     pub const SECOND: Self = Self(2);
     /// May contain renewed plain values, and the tie numbers and deleted types of commands.
     pub const THIRD: Self = Self(3);
+    /// May contain a stamp for each property and limit, a ring that awaits its first commit, and the record of a restore.
+    pub const FOURTH: Self = Self(4);
     /// The newest format that this build reads.
-    pub const CURRENT: Self = Self::THIRD;
+    pub const CURRENT: Self = Self::FOURTH;
 
     /// The formats to which a node may rise, newest first, each with the feature of the releases that read it.
-    pub const UPGRADES: [(Self, Feature); 2] =
-        [(Self::THIRD, Feature::ThirdFormat), (Self::SECOND, Feature::SecondFormat)];
+    pub const UPGRADES: [(Self, Feature); 3] = [
+        (Self::FOURTH, Feature::FourthFormat),
+        (Self::THIRD, Feature::ThirdFormat),
+        (Self::SECOND, Feature::SecondFormat),
+    ];
 }
 
 /// The oldest peer protocol that this build speaks, which is that of 0.2.0. Its feature level is 5.

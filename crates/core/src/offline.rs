@@ -12,8 +12,9 @@ use crate::lifecycle::Lifecycles;
 use crate::membership::facts::Facts;
 use crate::object::{ObjectKey, ObjectState, StrongState};
 use crate::protocol::store::{KeyRange, Keyspace, ReadStore, ScanItem, StoreError};
-use crate::replica::{Rounds, StoreKey, decode_record};
-use crate::ring::Ring;
+use crate::replica::readable::has_lost_partition;
+use crate::replica::{Rounds, StoreKey, decode_record, quarantine_rows};
+use crate::ring::{Ring, RingVersion};
 use crate::time::Stamp;
 use crate::token::Token;
 use crate::types::{Head, last_exact_delete, member_value};
@@ -39,8 +40,8 @@ pub struct OfflineRows {
     rounds: Rounds,
     lifecycles: Lifecycles,
     ring: Arc<Ring>,
-    /// Whether every member of `ring` had reported the second format, so that none could run 0.2.0 again.
-    all_upgraded: bool,
+    /// The newest format that every member of `ring` had reported.
+    common_format: DataFormat,
     /// A stack of the remaining scans, with the current one on top.
     scans: Vec<Scan>,
     /// The last set or map that was searched for a live member, and whether it is empty. Its rows lie together.
@@ -133,7 +134,7 @@ impl OfflineRows {
             store,
             rounds,
             lifecycles: facts.lifecycles(),
-            all_upgraded: facts.common_format() >= DataFormat::SECOND,
+            common_format: facts.common_format(),
             ring,
             scans: scans.collect(),
             last_search: None,
@@ -164,7 +165,25 @@ impl OfflineRows {
     /// How many other members the node's own ring has removed, or `None` if its cluster wasn't fully upgraded.
     pub fn removals(&self) -> Option<usize> {
         let removed = self.ring.removed.iter().filter(|&&node| node != self.node);
-        self.all_upgraded.then(|| removed.count())
+        (self.common_format >= DataFormat::SECOND).then(|| removed.count())
+    }
+
+    /// Whether the cluster has recorded every restore since the node's removal.
+    pub fn has_recorded_restores(&self) -> bool {
+        self.common_format >= DataFormat::FOURTH
+    }
+
+    /// The newest ring that the node knows, or the one before if that has removed it.
+    pub fn last_ring_as_member(&self) -> RingVersion {
+        let is_removed = self.ring.removed.contains(&self.node);
+        RingVersion(self.ring.version.0 - u64::from(is_removed))
+    }
+
+    /// Whether the node has found damage or lost a partition, and not made up for it.
+    pub fn has_known_loss(&self) -> Result<bool, StoreError> {
+        let everything = StoreKey::range(Token::new(0), Token::new(u128::MAX));
+        let quarantined = self.store.scan(Keyspace::Meta, &quarantine_rows(&everything), 1)?;
+        Ok(!quarantined.is_empty() || has_lost_partition(&*self.store)?)
     }
 
     /// Returns the next members that may hold a removal: removed ones, damaged ones, and nested sets or maps. The

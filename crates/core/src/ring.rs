@@ -85,6 +85,11 @@ impl Member {
     /// The zone of a node that was started without one.
     pub const NO_ZONE: &str = "default";
 
+    /// The zone of a node that is configured with this one, which may be empty.
+    pub fn zone_or_default(configured: &str) -> String {
+        if configured.is_empty() { Self::NO_ZONE } else { configured }.to_owned()
+    }
+
     pub fn has_zone(&self) -> bool {
         self.zone != Self::NO_ZONE
     }
@@ -125,6 +130,9 @@ pub struct Ring {
     pub reinstated: u64,
     /// Whether Redis databases 0 to 15 are strong. Set by the founder and never changed.
     pub strong_databases: bool,
+    /// Whether the founder has named peers, and no commit has followed. It takes no data until then, since each
+    /// write would have a single copy (rule 14).
+    pub awaits_members: bool,
     /// The Redis databases that this ring makes strong (rule 28).
     pub converted: Databases,
     /// For each partition, in token order, its owners in order of preference, region by region.
@@ -154,6 +162,7 @@ impl Ring {
             forced: BTreeSet::new(),
             cancellation: None,
             reinstated: 0,
+            awaits_members: false,
             strong_databases: false,
             converted: Databases::default(),
             table: vec![vec![founder]; partitions.get() as usize],

@@ -275,6 +275,7 @@ fn build_ring(
         forced: BTreeSet::new(),
         cancellation: None,
         reinstated: 0,
+        awaits_members: false,
         converted: Databases::default(),
         strong_databases: false,
     }

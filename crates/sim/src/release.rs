@@ -14,6 +14,7 @@ use stator_core::membership::facts::Facts;
 use stator_core::protocol::collect::CollectResponse;
 use stator_core::protocol::message::{Completeness, ShardMessage};
 use stator_core::protocol::request::{NewValue, Precedence, RequestError};
+use stator_core::ring::RingVersion;
 use stator_core::ring::view::View;
 use stator_core::time::Stamp;
 use stator_core::types::Edit;
@@ -24,6 +25,8 @@ pub enum Release {
     V0_2,
     /// Commit 786be118: adds regions, cancelled ring changes and the ranks of collections.
     V0_3,
+    /// Commit 7a407c4f: adds commands, exact deletes and renewals.
+    V0_4,
     Current,
 }
 
@@ -32,6 +35,7 @@ impl Release {
         match self {
             Self::V0_2 => 5,
             Self::V0_3 => 7,
+            Self::V0_4 => 8,
             Self::Current => FEATURE_LEVEL,
         }
     }
@@ -41,6 +45,7 @@ impl Release {
         match self {
             Self::V0_2 => DataFormat::FIRST,
             Self::V0_3 => DataFormat::SECOND,
+            Self::V0_4 => DataFormat::THIRD,
             Self::Current => DataFormat::CURRENT,
         }
     }
@@ -58,20 +63,20 @@ impl Release {
     pub fn decodes(self, message: &ShardMessage) -> bool {
         let first_release = match message {
             ShardMessage::ForwardPut { body, .. } => match &body.value {
-                NewValue::Command(_) => Self::Current,
+                NewValue::Command(_) => Self::V0_4,
                 NewValue::Typed(change) => match change.edits[..] {
-                    [Edit::Renew(_)] => Self::Current,
+                    [Edit::Renew(_)] => Self::V0_4,
                     [Edit::Trim(_) | Edit::ClearSeen] => Self::V0_3,
                     _ => Self::V0_2,
                 },
                 _ => Self::V0_2,
             },
-            ShardMessage::Read { members: Some(_), .. } => Self::Current,
+            ShardMessage::Read { members: Some(_), .. } => Self::V0_4,
             ShardMessage::Replicate { state, more_rows, .. }
                 if !more_rows.is_empty()
                     || state.decode().is_ok_and(|state| state.needs_third_format()) =>
             {
-                Self::Current
+                Self::V0_4
             }
             ShardMessage::Replicate { .. }
             | ShardMessage::Replicated { .. }
@@ -100,8 +105,8 @@ impl Release {
 
     /// Clears the fields that the release neither writes nor reads.
     pub fn strip(self, message: &mut ShardMessage) {
-        if self < Self::Current {
-            strip_unreleased_fields(message);
+        if self < Self::V0_4 {
+            strip_fields_of_0_4(message);
         }
         if self < Self::V0_3 {
             strip_fields_of_0_3(message);
@@ -119,10 +124,18 @@ impl Release {
 
     /// Clears the fields that the release neither sends nor saves.
     pub fn strip_facts(self, facts: &mut Facts) {
-        for bucket in facts.buckets.values_mut().filter(|_| self < Self::Current) {
-            bucket.choices = Choices::default();
+        if self == Self::Current {
+            return;
         }
-        for node in facts.nodes.values_mut().filter(|_| self < Self::Current) {
+        facts.access.group_limits();
+        facts.change.restored = RingVersion::NONE;
+        for bucket in facts.buckets.values_mut() {
+            bucket.last_changes = bucket.last_changes.grouped();
+            if self < Self::V0_4 {
+                bucket.choices = Choices::default();
+            }
+        }
+        for node in facts.nodes.values_mut() {
             node.format = node.format.min(self.format());
         }
     }
@@ -142,7 +155,7 @@ impl Release {
     }
 }
 
-fn strip_unreleased_fields(message: &mut ShardMessage) {
+fn strip_fields_of_0_4(message: &mut ShardMessage) {
     if let ShardMessage::ForwardPut { clock, .. } = message {
         *clock = Stamp::default();
     }

@@ -95,6 +95,7 @@ pub fn document(view: &View, members: &[MemberReport<'_>]) -> Option<Availabilit
     });
     document.closed_databases =
         view.lifecycles.conversions.iter().map(|conversion| conversion.database).collect();
+    document.needs_first_commit = ring.awaits_members;
     document.needs_recovery =
         ring.members.keys().filter(|node| !view.dead.contains(node)).count() < ring.majority();
     let is_short = |owners: &Vec<NodeId>| {

@@ -26,6 +26,9 @@ pub struct AvailabilityDocument {
     pub buckets: Vec<String>,
     /// The Redis databases that refuse requests until a `make-strong` is decided.
     pub closed_databases: Vec<u8>,
+    /// Whether the cluster was founded with `join`, and serves nothing until its first commit.
+    #[serde(default)]
+    pub needs_first_commit: bool,
     /// Whether the ring has lost its majority, and needs a forced recovery.
     pub needs_recovery: bool,
     /// Whether a cancelled change has left partitions with too few owners.
@@ -72,6 +75,9 @@ impl AvailabilityDocument {
 
     /// The best state that the cluster can be in, and a sentence that says which requests work.
     pub(super) fn describe(&self, has_space: bool) -> (HealthState, String) {
+        if self.needs_first_commit {
+            return (HealthState::Failing, "Nothing can be stored or read yet".to_owned());
+        }
         let share = |count: u32| format!("{count} of {} partitions", self.partitions);
         let defaults = match (self.unreadable, self.unwritable) {
             (0, 0) => "Reads and writes work".to_owned(),
@@ -115,6 +121,11 @@ impl AvailabilityDocument {
     /// The procedures that are stuck, each with the way out.
     pub(super) fn problems(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
         let problems = [
+            (
+                self.needs_first_commit,
+                "the cluster awaits its first commit",
+                "Start the other nodes, run `stator cluster plan`, and commit",
+            ),
             (
                 self.needs_recovery,
                 "too few members are left to choose the next ring",

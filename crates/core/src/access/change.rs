@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Access, Grant, Limits, Scope, Secret, SecretId, SessionId, SignOuts, User, UserEntry, UserName,
+    Access, Grant, LimitChange, Limits, Scope, Secret, SecretId, SessionId, SignOuts,
+    StampedLimits, User, UserEntry, UserName,
 };
 use crate::bucket::Moment;
 use crate::identity::NodeId;
@@ -24,7 +25,7 @@ pub struct UserChange {
     pub added_grants: Vec<Grant>,
     /// Permissions to revoke on all keys in these scopes.
     pub revoked_grants: Vec<Grant>,
-    pub limits: Option<Limits>,
+    pub limits: Vec<LimitChange>,
 }
 
 /// Which of the existing passwords and tokens to revoke.
@@ -87,9 +88,7 @@ impl Access {
             }
         }
         user.grants.extend(change.added_grants.iter().map(|grant| (grant.clone(), (true, at))));
-        if let Some(limits) = change.limits {
-            user.limits = (limits, at);
-        }
+        user.limits.apply(&change.limits, at);
         let entry = UserEntry { removed_at: None, user: Some(user) };
         Ok(Self { names: [(name.clone(), entry)].into(), ..Self::default() })
     }
@@ -139,7 +138,7 @@ impl User {
             created_at,
             secrets: BTreeMap::new(),
             grants: BTreeMap::new(),
-            limits: (Limits::default(), created_at),
+            limits: StampedLimits::new(Limits::default(), created_at),
             sign_outs: SignOuts::default(),
         }
     }

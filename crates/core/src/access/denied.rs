@@ -11,6 +11,14 @@ pub enum Denied {
     NotSignedIn(Grant),
     #[error("only users may do this: sign in with a password or a token")]
     NoUser,
+    /// Other machines can reach the listener, and the cluster has no user who could sign in.
+    #[error(
+        "other machines can reach this port, and the cluster has no users yet: create one with `stator user add me --grant 'all:*' --grant cluster`, with the cluster secret in STATOR_SECRET_FILE"
+    )]
+    NoUsersYet,
+    /// The node can't tell the client from a stranger, since it hasn't received its cluster's users.
+    #[error("this node has not reached its cluster yet (its /readyz says why): ask another node")]
+    UsersUnknown,
     /// The password or token that the client signed in with is no longer valid.
     #[error("the user {0} was removed, or its password or token was revoked: sign in again")]
     SignedOut(UserName),

@@ -1,6 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::identity::NodeId;
 use crate::time::WallTime;
 
 fn at(millis: u64) -> Moment {
@@ -23,7 +24,7 @@ fn change(user: &str, is_new: bool) -> UserChange {
         revoked_secrets: Revocation::None,
         added_grants: Vec::new(),
         revoked_grants: Vec::new(),
-        limits: None,
+        limits: Vec::new(),
     }
 }
 

@@ -8,10 +8,8 @@ use std::time::Duration;
 
 pub use digest::PlanDigest;
 
-use crate::access::{Access, ChangeError, Denied, Limits, User, UserChange, UserName};
-use crate::bucket::{
-    BucketFact, BucketProperties, FixedProperties, MutableProperties, PropertyGroup,
-};
+use crate::access::{Access, ChangeError, Denied, LimitChange, User, UserChange, UserName};
+use crate::bucket::{BucketFact, BucketProperties, FixedProperties, MutableProperties, Property};
 use crate::identity::NodeId;
 use crate::membership::facts::Addresses;
 use crate::object::BucketName;
@@ -70,9 +68,9 @@ pub enum AdminRequest {
         n: Option<u8>,
         /// The conflict rule, if specified. Fixed when the bucket is created.
         conflicts: Option<crate::object::ConflictRule>,
-        /// The other properties. If the bucket exists, only those in `groups` change.
+        /// The other properties. If the bucket exists, only those in `changed` change.
         mutable: MutableProperties,
-        groups: Vec<PropertyGroup>,
+        changed: Vec<Property>,
     },
     /// Deletes a bucket with its objects and its properties (rule 27).
     DropBucket(BucketName),
@@ -93,8 +91,10 @@ pub enum AdminRequest {
     /// Sets limits that are shared by all users of a bucket.
     LimitBucket {
         bucket: BucketName,
-        limits: Limits,
+        changes: Vec<LimitChange>,
     },
+    /// Records that a backup is being restored, after which removed nodes hand nothing over (rule 33).
+    RecordRestore,
 }
 
 pub type AdminResult = Result<AdminResponse, AdminError>;
@@ -132,6 +132,7 @@ pub enum AdminResponse {
     BucketDropped,
     Cancelling(CancelStatus),
     MadeStrong,
+    RestoreRecorded,
     /// The user after the change.
     UserChanged(Box<User>),
     /// The change to users or bucket limits was applied.
@@ -258,6 +259,11 @@ pub enum AdminError {
         nodes_run(names)
     )]
     FormatUnsupported { names: Vec<String> },
+    #[error(
+        "the cluster has zones, but {} would have none, and might share a rack with another copy: start a new node again with --zone, if only `default`, or give the founder its zone with `stator cluster zone`",
+        names.join(", ")
+    )]
+    ZoneMissing { names: Vec<String> },
     #[error("{} a version without regions: upgrade all nodes first", nodes_run(names))]
     RegionsUnsupported { names: Vec<String> },
     #[error("database {database} has keys, as {} found, so nothing was changed: move them away, or delete them with `stator bucket drop redis.{database}`", names.join(", "))]

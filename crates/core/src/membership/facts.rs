@@ -39,7 +39,7 @@ pub struct NodeFact {
     /// Distinguishes two processes that run on copies of one identity (rule 19, lost data).
     pub nonce: BootNonce,
     pub name: String,
-    /// The zone from the node's configuration. For a member, the ring's entry takes precedence.
+    /// The zone from the node's configuration, or empty if that names none. For a member, the ring's entry takes precedence.
     pub zone: String,
     /// The region from the node's configuration, if it has one.
     pub region: Option<String>,
@@ -78,6 +78,8 @@ pub struct ChangeFacts {
     pub halted: RingVersion,
     /// Members that an operator has declared dead. No move waits for them.
     pub dead: BTreeSet<NodeId>,
+    /// The newest ring under which a backup was restored (rule 33).
+    pub restored: RingVersion,
 }
 
 impl ChangeFacts {
@@ -88,17 +90,19 @@ impl ChangeFacts {
             settled: self.settled,
             halted: self.halted,
             dead: hash_nodes(&self.dead),
+            restored: self.restored,
         }
     }
 
     /// Merges another node's facts, except for `previous`. Returns whether anything changed.
     pub fn merge(&mut self, other: &Self) -> bool {
-        let before = (self.settled, self.halted, self.dead.len());
+        let before = (self.settled, self.halted, self.dead.len(), self.restored);
         self.settled = self.settled.max(other.settled);
         let halted = self.halted.max(other.halted);
         self.halted = if halted > self.settled { halted } else { RingVersion::NONE };
         self.dead.extend(&other.dead);
-        before != (self.settled, self.halted, self.dead.len())
+        self.restored = self.restored.max(other.restored);
+        before != (self.settled, self.halted, self.dead.len(), self.restored)
     }
 }
 
@@ -113,6 +117,8 @@ pub struct ChangeDigest {
     pub halted: RingVersion,
     /// A hash of the nodes that were declared dead.
     pub dead: u64,
+    /// See [`ChangeFacts::restored`].
+    pub restored: RingVersion,
 }
 
 pub fn finalize_u64(hasher: &blake3::Hasher) -> u64 {

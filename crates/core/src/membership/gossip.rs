@@ -257,6 +257,9 @@ impl FactBase {
         if change.halted != RingVersion::NONE {
             hasher.update(&change.halted.0.to_be_bytes());
         }
+        if change.restored != RingVersion::NONE {
+            hasher.update(b"restored").update(&change.restored.0.to_be_bytes());
+        }
         for (node, FactVersion { boot, sequence }) in nodes {
             for number in [node.get(), boot.0, sequence] {
                 hasher.update(&number.to_be_bytes());
@@ -284,6 +287,9 @@ impl FactBase {
             delta.change.halted = self.facts.change.halted;
             delta.change.settled = self.facts.change.settled;
             delta.change.dead.clone_from(&self.facts.change.dead);
+        }
+        if ours.restored > theirs.restored {
+            delta.change.restored = ours.restored;
         }
         let is_newer = |(node, fact): &(&NodeId, &NodeFact)| {
             digest.nodes.get(*node).is_none_or(|theirs| fact.version > *theirs)
@@ -319,6 +325,7 @@ impl FactBase {
             || theirs.settled > ours.settled
             || theirs.halted > ours.halted.max(ours.settled)
             || theirs.dead != ours.dead
+            || theirs.restored > ours.restored
             || digest.nodes.iter().any(is_newer)
             || digest.staged != self.staged_hash()
             || digest.buckets != self.buckets_hash()
@@ -350,15 +357,14 @@ impl FactBase {
             hasher.update(&(name.len() as u64).to_be_bytes());
             hasher.update(name);
             hash_stamp(&mut hasher, fact.created_at);
-            match fact.last_changes.common() {
-                Some(changed) => hash_stamp(&mut hasher, changed),
-                None => {
-                    fact.last_changes
-                        .0
-                        .iter()
-                        .for_each(|&changed| hash_stamp(&mut hasher, changed));
-                }
-            }
+            // The shortest form that keeps all stamps, which is also the one that older releases hash.
+            let changes = &fact.last_changes;
+            let stamps: &[Moment] = match changes.common() {
+                Some(common) => &[common],
+                None if changes.grouped() == *changes => &changes.groups(),
+                None => &changes.0,
+            };
+            stamps.iter().for_each(|&changed_at| hash_stamp(&mut hasher, changed_at));
         }
         for (bucket, generation) in &self.facts.generations {
             let name = bucket.as_bytes();

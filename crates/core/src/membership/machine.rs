@@ -10,6 +10,7 @@
 //! | `planning` | which changes a commit includes, and whether it would lose data |
 //! | `peers` | heartbeats, handshakes, which peers are considered down |
 //! | `exchange`, `spread` | gossip rounds; urgent pushes |
+//! | `catch_up` | fetching the users before a starting node serves |
 //! | `disk` | saving state, and delaying messages until it is durable |
 //! | `identity` | this node's own fact, and the safeguards against copied identities (rule 19) |
 //! | `time` | the cluster's time (rule 7) |
@@ -30,6 +31,7 @@
 mod access;
 mod admin;
 mod cancel;
+mod catch_up;
 mod choice;
 mod commit;
 mod conversion;
@@ -73,6 +75,7 @@ pub struct MembershipConfig {
     /// A random number that identifies this boot.
     pub nonce: BootNonce,
     pub name: String,
+    /// Empty if the operator has named none.
     pub zone: String,
     /// The name of the node's region. It may be left out unless the node joins a cluster that has several.
     pub region: Option<String>,
@@ -99,7 +102,7 @@ impl MembershipConfig {
     fn member(&self) -> Member {
         Member {
             name: self.name.clone(),
-            zone: self.zone.clone(),
+            zone: Member::zone_or_default(&self.zone),
             region: RegionId::FIRST,
             weight: self.weight,
         }
@@ -107,6 +110,7 @@ impl MembershipConfig {
 
     fn join(&self) -> StagedChange {
         let Self { name, zone, region, weight, .. } = self.clone();
+        let zone = Member::zone_or_default(&zone);
         StagedChange::Join { name, zone, region, weight }
     }
 }
@@ -137,6 +141,7 @@ pub struct RestoredState {
 pub struct Membership {
     shared: Shared,
     joiner: join::Joiner,
+    catch_up: catch_up::CatchUp,
     own_fact: identity::OwnFact,
     pushes: spread::Pushes,
     attempts: commit::Attempts,
@@ -177,6 +182,7 @@ impl Membership {
         Self {
             shared,
             joiner: if is_expelled { join::Joiner::expelled() } else { join::Joiner::default() },
+            catch_up: catch_up::CatchUp::default(),
             own_fact: identity::OwnFact::default(),
             pushes: spread::Pushes::default(),
             attempts: commit::Attempts::default(),
@@ -193,6 +199,8 @@ impl Membership {
             self.shared.peers.next_heartbeat = now.instant;
             if self.joiner.is_expelled() {
                 self.joiner.report_removal(&mut self.shared);
+            } else {
+                self.catch_up = catch_up::CatchUp::start(now.instant);
             }
             self.joiner.start_discovery(&mut self.shared);
             self.finish_step();
@@ -219,7 +227,7 @@ impl Membership {
             MembershipInput::Peer { from, message } => self.receive(from, message),
             MembershipInput::Introduced(introduction) => self.on_handshake(introduction),
             MembershipInput::SeedReached { seed, introduction } => {
-                self.joiner.record_seed(&seed, introduction);
+                self.joiner.record_seed(&seed, introduction, &self.shared);
                 self.on_handshake(introduction);
                 self.joiner.maybe_bootstrap(&mut self.shared);
             }
@@ -283,7 +291,10 @@ impl Membership {
                 exchange::on_digest(from, &digest, &mut self.shared);
             }
             MembershipMessage::Delta { facts, wants } => {
-                exchange::on_delta(from, &facts, wants, &mut self.pushes, &mut self.shared);
+                if exchange::on_delta(from, &facts, wants, &mut self.shared) {
+                    self.pushes.on_answer(from);
+                    self.catch_up.on_answer(from);
+                }
             }
             MembershipMessage::Push { number, facts } => {
                 exchange::on_push(from, number, &facts, &mut self.shared);
@@ -322,7 +333,8 @@ impl Membership {
         peers::watch_peers(&mut self.shared);
         versions::raise_format(&mut self.shared);
         disk::save_facts(&mut self.shared);
-        self.published.publish(&self.joiner, &mut self.shared);
+        self.catch_up.finish(&self.shared);
+        self.published.publish(&self.joiner, &self.catch_up, &mut self.shared);
         self.set_timer();
     }
 

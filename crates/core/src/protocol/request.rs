@@ -607,8 +607,10 @@ pub enum RequestError {
         "the disk of the node is nearly full: new values are refused until there is more space; reads and deletes still work, except that keys above 1 KiB may have to wait"
     )]
     DiskReserve,
-    /// The node has no ring yet, has left the cluster, or is in a region that joins or leaves.
-    #[error("this node is not a member of its cluster (its /readyz says why): ask another node")]
+    /// The node has no ring yet, awaits the first commit, has left the cluster, or is in a region that joins or leaves.
+    #[error(
+        "this node is not a member of its cluster, or the cluster awaits its first commit (its /readyz says which): ask another node"
+    )]
     NotMember,
     /// The deadline passed before anything was sent, or the client may have given up on the write.
     #[error("the request waited too long to be started, so it has done nothing: send it again")]

@@ -455,6 +455,16 @@ pub fn mark_lost(batch: &mut Batch, ring: &Ring, previous: Option<&Ring>, me: No
     Rounds::mark_unknown(batch, ring.partitions.all());
 }
 
+/// Whether a store has lost a partition that has not been refilled.
+pub(crate) fn has_lost_partition(store: &dyn ReadStore) -> Result<bool, StoreError> {
+    for row in store.scan(Keyspace::Meta, &KeyRange::for_prefix(PREFIX), usize::MAX)? {
+        if row.value?.starts_with(LOST) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 fn mark_unreadable(
     batch: &mut Batch,
     partitions: impl IntoIterator<Item = Partition>,

@@ -173,6 +173,7 @@ pub fn plan_with_shards(
         forced: ring.forced.clone(),
         cancellation: None,
         reinstated: ring.reinstated,
+        awaits_members: false,
         converted: Databases::default(),
         strong_databases: ring.strong_databases,
         table,

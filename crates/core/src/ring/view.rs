@@ -72,6 +72,10 @@ pub struct View {
     pub clock_lag: Duration,
     /// The latest time from which this node's clock was set back. Older writes may have stamps up to it.
     pub set_back_from: WallTime,
+    /// Whether this node has just started, and still waits for its peers' facts. It may know users that were removed.
+    pub is_catching_up: bool,
+    /// The newest ring under which a backup was restored.
+    pub restored: RingVersion,
 }
 
 impl View {
@@ -102,6 +106,8 @@ impl View {
             has_reached_only_minority: false,
             clock_lag: Duration::ZERO,
             set_back_from: WallTime::default(),
+            is_catching_up: false,
+            restored: RingVersion::NONE,
         }
     }
 
@@ -139,6 +145,15 @@ impl View {
             && !self.transition.as_ref().is_some_and(serves_old_ring)
     }
 
+    /// Whether the cluster has had a forced recovery or a restore since it removed a member of this ring. Either
+    /// starts a new history, in which only an operator can tell whether the member's data belongs (rule 33).
+    pub fn has_new_history_since(&self, last_as_member: RingVersion) -> bool {
+        // A node that is declared dead during a change stays in the ring until the next one.
+        let last_before_removal = last_as_member.0.min(self.ring_version().0.saturating_sub(1));
+        let forced = self.ring.iter().flat_map(|ring| &ring.forced);
+        forced.chain([&self.restored]).any(|version| version.0 > last_before_removal)
+    }
+
     /// The part of the newest ring that lies in this node's region.
     pub fn local_ring(&self) -> Option<&Ring> {
         self.ring.as_ref()?.region(self.region)
@@ -171,7 +186,8 @@ impl View {
     /// The ring, if this node may coordinate its clients' requests.
     #[inline]
     pub fn ring_as_coordinator(&self) -> Option<&Arc<Ring>> {
-        self.ring_as_participant().filter(|_| self.is_in_service(self.region))
+        let ring = self.ring_as_participant()?;
+        (!ring.awaits_members && self.is_in_service(self.region)).then_some(ring)
     }
 
     /// The part of the ring whose logs a change feed on this node follows. A node that has left has none, because it

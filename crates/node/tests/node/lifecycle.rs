@@ -177,7 +177,7 @@ async fn node_fails_when_identity_is_unwritable() {
         n: None,
         conflicts: None,
         mutable: MutableProperties::default(),
-        groups: Vec::new(),
+        changed: Vec::new(),
     };
     let _ = handle.admin(request, std::time::Duration::from_millis(100)).await;
     let reason = tokio::time::timeout(TIMEOUT, node.failed()).await.expect("the node fails");

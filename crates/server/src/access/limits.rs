@@ -219,7 +219,7 @@ impl Admission {
         let added_bytes = stored_bytes(operation).filter(|_| !self.shrinks(operation));
         self.client.check_value(bucket, added_bytes.unwrap_or(0))?;
         self.admit(|| [(bucket.clone(), 1)].into())?;
-        let limits = self.client.node.view().access.limits.get(bucket).map(|(limits, _)| *limits);
+        let limits = self.client.node.view().access.bucket_limits(bucket);
         Ok(added_bytes.and(limits).and_then(|limits| limits.stored_bytes))
     }
 
@@ -345,12 +345,12 @@ impl GuardedBackend {
     fn user_limits(&self) -> Option<(String, Limits)> {
         let (caller, view) = (self.caller(), self.node.view());
         let name = caller.user()?;
-        let limits = view.access.user(name)?.limits.0;
+        let limits = view.access.user(name)?.limits.values;
         (limits != Limits::default()).then(|| (format!("the user {name}"), limits))
     }
 
     fn bucket_limits(&self, bucket: &BucketName) -> Option<(String, Limits)> {
-        let (limits, _) = *self.node.view().access.limits.get(bucket)?;
+        let limits = self.node.view().access.bucket_limits(bucket)?;
         Some((format!("the bucket {bucket}"), limits))
     }
 

@@ -115,16 +115,18 @@ async fn set(api: SharedApi, bucket: BucketName, request: Request) -> HandlerRes
         n: changes.n,
         conflicts: changes.conflicts,
         mutable,
-        groups: changes.parts(),
+        changed: changes.changed(),
     };
     let AdminResponse::BucketSet(props) = with_majority(&api, request, timeout).await? else {
         return Err(Problem::unexpected_response(Intent::Write));
     };
-    let mut limits = limits(&api, &bucket);
-    if let Some(new_limits) = changes.apply_limits(limits) {
-        let request = AdminRequest::LimitBucket { bucket: bucket.clone(), limits: new_limits };
+    let current_limits = api.backend.view().access.bucket_limits(&bucket);
+    let limits = changes.apply_limits(current_limits.unwrap_or_default());
+    // A client may send back a whole document. Its unset limits need no record, which every request would then check.
+    let is_unlimited = current_limits.is_none() && limits == Limits::default();
+    if !changes.limits.is_empty() && !is_unlimited {
+        let request = AdminRequest::LimitBucket { bucket: bucket.clone(), changes: changes.limits };
         api.administer(request, timeout).await?;
-        limits = new_limits;
     }
     let document = stator_status::bucket::document(
         &bucket,
@@ -155,16 +157,10 @@ fn describe(
     stator_status::bucket::document(
         bucket,
         props,
-        limits(api, bucket),
+        api.backend.view().access.bucket_limits(bucket).unwrap_or_default(),
         &api.backend.view().lifecycles,
         exists,
     )
-}
-
-/// The bucket's limits, shared by all its users.
-fn limits(api: &ApiState, bucket: &BucketName) -> Limits {
-    let view = api.backend.view();
-    view.access.limits.get(bucket).map(|(limits, _)| *limits).unwrap_or_default()
 }
 
 /// Sends a request that needs a majority. Retries briefly, since members may only be paused.

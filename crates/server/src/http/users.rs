@@ -11,7 +11,7 @@ use http::{Method, StatusCode};
 use serde_json::Value;
 use stator_client::{SecretDocument, UserChanges, UserDocument, UsersDocument};
 use stator_core::access::{
-    Access, Grant, Limits, Permission, Revocation, Scope, Secret, SecretId, User, UserChange,
+    Access, Grant, LimitChange, Permission, Revocation, Scope, Secret, SecretId, User, UserChange,
     UserName,
 };
 use stator_core::membership::admin::{AdminError, AdminRequest, AdminResponse};
@@ -124,8 +124,8 @@ fn document(name: &UserName, user: &User) -> UserDocument {
         name: name.to_string(),
         grants: user.active_grants().map(ToString::to_string).collect(),
         secrets: user.secrets.iter().filter_map(secret).collect(),
-        requests_per_second: user.limits.0.requests,
-        max_object_bytes: user.limits.0.object_bytes,
+        requests_per_second: user.limits.values.requests,
+        max_object_bytes: user.limits.values.object_bytes,
         token: None,
     }
 }
@@ -142,7 +142,7 @@ async fn change(api: SharedApi, name: UserName, is_new: bool, request: Request) 
         revoked_secrets: revoked_secrets(&changes)?,
         added_grants: grants(&changes.grant)?,
         revoked_grants: grants(&changes.revoke)?,
-        limits: limits(existing.as_ref(), &changes),
+        limits: limits(&changes),
         secret,
         name: name.clone(),
     };
@@ -186,20 +186,13 @@ fn revoked_secrets(changes: &UserChanges) -> Result<Revocation, Problem> {
     Ok(if replaces_passwords { Revocation::Passwords } else { Revocation::None })
 }
 
-fn limits(existing: Option<&User>, changes: &UserChanges) -> Option<Limits> {
-    if changes.requests_per_second.is_none() && changes.max_object_bytes.is_none() {
-        return None;
-    }
-    let current = existing.map_or_else(Limits::default, |user| user.limits.0);
-    Some(Limits {
-        requests: changes
-            .requests_per_second
-            .map_or(current.requests, |max| Some(max).filter(|max| *max > 0)),
-        object_bytes: changes
-            .max_object_bytes
-            .map_or(current.object_bytes, |max| Some(max).filter(|max| *max > 0)),
-        ..current
-    })
+/// The limits that a request sets. Zero removes one.
+fn limits(changes: &UserChanges) -> Vec<LimitChange> {
+    let requests =
+        changes.requests_per_second.map(|max| LimitChange::Requests((max > 0).then_some(max)));
+    let object_bytes =
+        changes.max_object_bytes.map(|max| LimitChange::ObjectBytes((max > 0).then_some(max)));
+    requests.into_iter().chain(object_bytes).collect()
 }
 
 /// Creates the requested password or token. Also returns a token's plaintext, which is shown only once.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::json;
 use stator_core::bucket::{
     BucketFact, BucketProperties, Choices, FixedProperties, LastChanges, MutableProperties,
-    PropertyGroup,
+    Property,
 };
 use stator_core::membership::admin::{AdminError, AdminRequest, AdminResponse};
 use stator_core::object::ConflictRule;
@@ -102,7 +102,7 @@ async fn put_changes_only_given_properties() {
         n: None,
         conflicts: Some(ConflictRule::Siblings),
         mutable: MutableProperties { quorum, ttl: None, max_siblings: 50 },
-        groups: vec![PropertyGroup::Mode, PropertyGroup::Ttl, PropertyGroup::Writes],
+        changed: vec![Property::Mode, Property::Ttl, Property::W],
     };
     assert_eq!(fake.admin_requests()[1], expected);
 }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use stator_core::bucket::{MutableProperties, PropertyGroup};
+use stator_core::bucket::{MutableProperties, Property};
 use stator_core::membership::admin::{AdminError, AdminId, AdminRequest, AdminResult};
 use stator_core::membership::effect::MembershipInput;
 use stator_core::object::{BucketName, ConflictRule, Generation};
@@ -110,7 +110,7 @@ impl World {
             n: (wish == Wish::OneReplica).then_some(1),
             conflicts: (wish == Wish::LastWriteWins).then_some(ConflictRule::LastWriteWins),
             mutable: MutableProperties { ttl: Some(TTL), ..MutableProperties::default() },
-            groups: vec![PropertyGroup::Ttl],
+            changed: vec![Property::Ttl],
         };
         self.send_admin_request(node, request);
         id

@@ -16,7 +16,7 @@ use crate::release::Release;
 use crate::rng::{Chance, Rng};
 
 /// The pairs of old release and workload that consecutive seeds cycle through.
-const SCENARIOS: [(Release, Life); 12] = [
+const SCENARIOS: [(Release, Life); 14] = [
     (Release::V0_2, Life::Users),
     (Release::V0_3, Life::Strong),
     (Release::V0_2, Life::Strong),
@@ -29,6 +29,8 @@ const SCENARIOS: [(Release, Life); 12] = [
     (Release::V0_2, Life::Elastic),
     (Release::V0_3, Life::Types),
     (Release::V0_3, Life::Commands),
+    (Release::V0_4, Life::Users),
+    (Release::V0_4, Life::Lifecycle),
 ];
 
 /// The maximum time between a shard planning a request and sending it.
@@ -89,7 +91,7 @@ impl World {
     pub(super) fn is_upgrading(&self) -> bool {
         let present = self.nodes.iter().filter(|node| !node.is_absent);
         let mut views = present.filter_map(|node| Some(node.member.as_ref()?.view()));
-        self.releases.has_old_release && views.any(|view| view.common_format < DataFormat::CURRENT)
+        self.releases.has_old_release && views.any(|view| view.common_format < DataFormat::THIRD)
     }
 
     /// Checks that facts which need the current format are saved only after all members have raised their format

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use stator_core::access::{
-    Access, Grant, Limits, Permission, Revocation, Scope as Keys, Secret, SecretId, UserChange,
-    UserName,
+    Access, Grant, LimitChange, Permission, Revocation, Scope as Keys, Secret, SecretId,
+    UserChange, UserName,
 };
 use stator_core::membership::admin::AdminRequest;
 
@@ -58,7 +58,7 @@ impl Users {
             revoked_secrets: Revocation::None,
             added_grants: Vec::new(),
             revoked_grants: Vec::new(),
-            limits: None,
+            limits: Vec::new(),
         };
         match self.rng.below(10) {
             0 | 1 => return AdminRequest::RemoveUser(change.name),
@@ -66,7 +66,7 @@ impl Users {
             2..=4 => change.is_new = true,
             5 => change.revoked_secrets = Revocation::All,
             6 => change.revoked_grants.push(grant.clone()),
-            7 => change.limits = Some(Limits { requests: Some(self.tokens), ..Limits::default() }),
+            7 => change.limits = vec![LimitChange::Requests(Some(self.tokens))],
             _ => {}
         }
         if change.revoked_grants.is_empty() {

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use stator_core::access::{
-    Access, Grant, Limits, PasswordHash, Permission, Scope, Secret, SecretId, SessionId, User,
-    UserEntry, UserName,
+    Access, Grant, Limits, PasswordHash, Permission, Scope, Secret, SecretId, SessionId,
+    StampedLimits, User, UserEntry, UserName,
 };
 use stator_core::bucket::Moment;
 
-use super::bucket::moment;
+use super::bucket::{moment, moments};
 use super::facts::collect_unique;
 use super::field::{Field, bucket, known_kind, required};
 use super::generated::peer::{
@@ -204,20 +204,28 @@ fn permission_from_code(code: u32) -> Result<Permission, WireError> {
     Permission::ALL.into_iter().find(has_code).ok_or(unknown)
 }
 
-impl From<&(Limits, Moment)> for LimitsMessage {
-    fn from((limits, at): &(Limits, Moment)) -> Self {
-        let Limits { requests, object_bytes, stored_bytes } = *limits;
-        Self { at: Some((*at).into()), requests, object_bytes, stored_bytes }
+impl From<&StampedLimits> for LimitsMessage {
+    fn from(limits: &StampedLimits) -> Self {
+        let Limits { requests, object_bytes, stored_bytes } = limits.values;
+        let last_changes = if limits.grouped() == *limits {
+            Vec::new()
+        } else {
+            limits.last_changes.map(Into::into).into()
+        };
+        let at = Some(limits.latest_change().into());
+        Self { at, requests, object_bytes, stored_bytes, last_changes }
     }
 }
 
-impl TryFrom<LimitsMessage> for (Limits, Moment) {
+impl TryFrom<LimitsMessage> for StampedLimits {
     type Error = WireError;
 
     fn try_from(message: LimitsMessage) -> Result<Self, WireError> {
-        let LimitsMessage { at, requests, object_bytes, stored_bytes } = message;
-        let limits = Limits { requests, object_bytes, stored_bytes };
-        Ok((limits, moment("access.limited", at)?))
+        let LimitsMessage { at, requests, object_bytes, stored_bytes, last_changes } = message;
+        Ok(Self {
+            values: Limits { requests, object_bytes, stored_bytes },
+            last_changes: moments([moment("access.limited", at)?; _], last_changes),
+        })
     }
 }
 

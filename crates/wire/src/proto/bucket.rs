@@ -1,7 +1,7 @@
 //! A bucket's properties, including when and on which node it was created and last changed.
 
 use stator_core::bucket::{
-    BucketFact, Choice, Choices, FixedProperties, LastChanges, MutableProperties,
+    BucketFact, Choice, Choices, FixedProperties, LastChanges, Moment, MutableProperties,
 };
 use stator_core::identity::NodeId;
 use stator_core::time::Stamp;
@@ -26,15 +26,15 @@ pub(super) fn moment(
     Ok((Stamp::from_bits(stamp), NodeId::new(node)))
 }
 
-fn last_changes(
-    latest: Option<MomentMessage>,
-    parts: Vec<MomentMessage>,
-) -> Result<LastChanges, WireError> {
-    let mut changes = LastChanges::all(moment("bucket_fact.changed_at", latest)?);
-    for (change, part) in changes.0.iter_mut().zip(parts) {
-        *change = moment("bucket_fact.parts", Some(part))?;
+/// Decodes a list of stamps. Those that it leaves out are taken from `defaults`.
+pub(super) fn moments<const COUNT: usize>(
+    mut defaults: [Moment; COUNT],
+    messages: Vec<MomentMessage>,
+) -> [Moment; COUNT] {
+    for (moment, MomentMessage { stamp, node }) in defaults.iter_mut().zip(messages) {
+        *moment = (Stamp::from_bits(stamp), NodeId::new(node));
     }
-    Ok(changes)
+    defaults
 }
 
 fn choice_message<T>(choice: Option<Choice<T>>, encode: fn(T) -> u32) -> Option<ChoiceMessage> {
@@ -63,7 +63,12 @@ impl From<&BucketFact> for BucketFactMessage {
             changed_at: Some(fact.last_changes.latest().into()),
             parts: match fact.last_changes.common() {
                 Some(_) => Vec::new(),
-                None => fact.last_changes.0.map(MomentMessage::from).into(),
+                None => fact.last_changes.groups().map(MomentMessage::from).into(),
+            },
+            properties: if fact.last_changes.grouped() == fact.last_changes {
+                Vec::new()
+            } else {
+                fact.last_changes.0.map(MomentMessage::from).into()
             },
             chosen_n: choice_message(fact.choices.n, u32::from),
             chosen_conflicts: choice_message(fact.choices.conflicts, Code::code),
@@ -75,6 +80,8 @@ impl TryFrom<BucketFactMessage> for BucketFact {
     type Error = WireError;
 
     fn try_from(fact: BucketFactMessage) -> Result<Self, WireError> {
+        let latest = moment("bucket_fact.changed_at", fact.changed_at)?;
+        let grouped = LastChanges::from_groups(moments([latest; _], fact.parts));
         Ok(Self {
             fixed: FixedProperties {
                 conflicts: Code::from_code("bucket_fact.conflicts", fact.conflicts)?,
@@ -89,7 +96,7 @@ impl TryFrom<BucketFactMessage> for BucketFact {
                 ttl: fact.ttl.map(|span| span.duration("bucket_fact.ttl")).transpose()?,
                 max_siblings: fact.max_siblings,
             },
-            last_changes: last_changes(fact.changed_at, fact.parts)?,
+            last_changes: LastChanges(moments(grouped.0, fact.properties)),
             choices: Choices {
                 n: choice("bucket_fact.chosen_n", fact.chosen_n, positive_byte)?,
                 conflicts: choice(

@@ -48,6 +48,7 @@ impl From<&Ring> for RingMessage {
                 .as_ref()
                 .map(|cancellation| encode_bitmap(&cancellation.lost)),
             reinstated: ring.reinstated,
+            awaits_members: ring.awaits_members,
             converted: ring.converted.0.into(),
             strong_databases: ring.strong_databases,
             founding_replicas: ring.replica_history.map_or(0, |history| history.initial.into()),
@@ -128,6 +129,7 @@ impl TryFrom<RingMessage> for Ring {
             forced: message.forced.into_iter().map(RingVersion).collect(),
             cancellation,
             reinstated: message.reinstated,
+            awaits_members: message.awaits_members,
             converted: Databases(message.converted as u16),
             strong_databases: message.strong_databases,
             table,

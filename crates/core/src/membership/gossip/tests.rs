@@ -134,6 +134,7 @@ prop_compose! {
                 settled: RingVersion(settled),
                 halted: RingVersion(version.filter(|version| *version > settled).unwrap_or(0)),
                 dead: dead.into_iter().map(node).collect(),
+                restored: RingVersion(settled / 2),
             },
             nodes: nodes.into_iter().map(|(id, (b, s))| (node(id), node_fact(b, s))).collect(),
             staged: staged

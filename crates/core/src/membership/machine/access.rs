@@ -7,7 +7,8 @@
 use super::admin::AdminUpdate;
 use super::shared::Shared;
 use super::versions;
-use crate::access::{Access, ChangeError};
+use crate::access::{Access, ChangeError, StampedLimits};
+use crate::feature::DataFormat;
 use crate::membership::admin::{AdminError, AdminRequest, AdminResponse};
 use crate::membership::facts::Facts;
 
@@ -20,7 +21,7 @@ pub(super) fn change_access(request: AdminRequest, cx: &Shared) -> Result<AdminU
         versions::require_known_versions(cx)?;
     }
     let mut response = AdminResponse::AccessChanged;
-    let access = match request {
+    let mut access = match request {
         AdminRequest::ChangeUser(change) => {
             let delta = current.change_facts(&change, at)?;
             let mut merged = current.clone();
@@ -32,12 +33,17 @@ pub(super) fn change_access(request: AdminRequest, cx: &Shared) -> Result<AdminU
             delta
         }
         AdminRequest::RemoveUser(name) => current.removal_facts(&name, at)?,
-        AdminRequest::LimitBucket { bucket, limits } => {
-            Access { limits: [(bucket, (limits, at))].into(), ..Access::default() }
+        AdminRequest::LimitBucket { bucket, changes } => {
+            let mut limits = current.limits.get(&bucket).copied().unwrap_or(StampedLimits::UNSET);
+            limits.apply(&changes, at);
+            Access { limits: [(bucket, limits)].into(), ..Access::default() }
         }
         // Another cluster's reset would remove this cluster's users, and so open it to everybody.
         AdminRequest::MergeAccess(access) => Access { reset_at: None, ..*access },
         _ => Access { reset_at: Some(at), ..Access::default() },
     };
+    if cx.facts.facts().common_format() < DataFormat::FOURTH {
+        access.group_limits();
+    }
     Ok((Facts { access, ..Facts::default() }, response))
 }

@@ -10,8 +10,9 @@ use super::spread::{NextStep, PushQuorum, PushWaiter};
 use super::{access, cancel, commit, planning, status, versions};
 use crate::bucket::{
     BucketFact, BucketProperties, Choice, Choices, FixedProperties, LastChanges, MutableProperties,
-    PropertyGroup,
+    Property,
 };
+use crate::feature::DataFormat;
 use crate::identity::NodeId;
 use crate::membership::admin::{AdminError, AdminId, AdminRequest, AdminResponse};
 use crate::membership::facts::{Facts, StagedFact};
@@ -20,7 +21,7 @@ use crate::object::{BucketName, ConflictRule, Generation};
 use crate::quorum::{
     QuorumSettings, ReadQuorum, ReplicaCount, WriteQuorum, resolve_region_confirms,
 };
-use crate::ring::{Ring, StagedChange};
+use crate::ring::{Ring, RingVersion, StagedChange};
 use crate::time::{Deadline, Stamp};
 
 /// How long an operator waits for a majority to receive a staged change.
@@ -35,7 +36,7 @@ pub(super) struct BucketRequest {
     pub(super) n: Option<u8>,
     pub(super) conflicts: Option<ConflictRule>,
     pub(super) mutable: MutableProperties,
-    pub(super) groups: Vec<PropertyGroup>,
+    pub(super) changed: Vec<Property>,
 }
 
 /// Facts to push to the members, and the response to send once enough of them have acknowledged.
@@ -70,8 +71,7 @@ impl Membership {
             }
             AdminRequest::Plan => {
                 let mut plan = planning::plan(&self.shared)?;
-                let format = self.published.common_format(&self.shared);
-                match versions::check_joiner_versions(&plan, format, &self.shared) {
+                match self.check_joiners(&plan) {
                     // The version arrives with the next heartbeat, for which a commit waits.
                     Ok(()) | Err(AdminError::VersionUnknown { .. }) => {}
                     Err(error) => {
@@ -127,6 +127,12 @@ impl Membership {
                 self.pushes.push_best_effort(id, facts, response, deadline, &mut self.shared);
                 return Ok(None);
             }
+            AdminRequest::RecordRestore => {
+                let facts = restore_facts(&self.shared);
+                let response = AdminResponse::RestoreRecorded;
+                self.pushes.push_best_effort(id, facts, response, deadline, &mut self.shared);
+                return Ok(None);
+            }
             AdminRequest::ConfirmNoUsers => {
                 quorum = PushQuorum::AnyWithoutUsers;
                 (Facts::default(), AdminResponse::NoUsers)
@@ -151,8 +157,8 @@ impl Membership {
             AdminRequest::Stage { node, change } => stage(node, change, &self.shared)?,
             AdminRequest::Cancel(version) => cancel::cancel(version, &self.shared)?,
             AdminRequest::Discard => discard(&self.shared)?,
-            AdminRequest::SetBucket { bucket, n, conflicts, mutable, groups } => {
-                let request = BucketRequest { bucket, n, conflicts, mutable, groups };
+            AdminRequest::SetBucket { bucket, n, conflicts, mutable, changed } => {
+                let request = BucketRequest { bucket, n, conflicts, mutable, changed };
                 self.shared.require_majority(self.shared.member_ring()?)?;
                 if n.is_some() || conflicts.is_some() {
                     self.start_choice(id, request, deadline)?;
@@ -246,6 +252,16 @@ fn discard(cx: &Shared) -> Result<AdminUpdate, AdminError> {
     Ok((facts, AdminResponse::Discarded))
 }
 
+/// The record of a restore under the newest ring. Only nodes of the fourth format hand anything over, so there is
+/// nothing to record before it.
+fn restore_facts(cx: &Shared) -> Facts {
+    let mut facts = Facts::default();
+    if cx.facts.facts().common_format() >= DataFormat::FOURTH {
+        facts.change.restored = cx.facts.ring().map_or(RingVersion::NONE, |ring| ring.version);
+    }
+    facts
+}
+
 fn find_bucket(bucket: &BucketName, cx: &Shared) -> Result<AdminResponse, AdminError> {
     let ring = cx.member_ring()?;
     let fact = cx.facts.facts().buckets.get(bucket).copied();
@@ -297,7 +313,11 @@ pub(super) fn changed_bucket(
         // This node may have missed the bucket's creation, so its defaults must lose to any setting.
         BucketFact::new(properties, ring, at, LastChanges::all((Stamp::default(), at.1)))
     };
-    request.groups.iter().for_each(|&group| fact.set_group(group, &request.mutable, at));
+    request.changed.iter().for_each(|&property| fact.set(property, &request.mutable, at));
+    if cx.facts.facts().common_format() < DataFormat::FOURTH {
+        // Older members would relay the stamps of groups alone, and then keep different values under equal stamps.
+        fact.last_changes = fact.last_changes.grouped();
+    }
     let properties = fact.properties(ring);
     check_mutable(properties.fixed, &properties.mutable)?;
     if let Some(level) = request.mutable.quorum.region_confirms {
@@ -343,13 +363,7 @@ fn fixed_properties(request: &BucketRequest, ring: &Ring) -> Result<FixedPropert
 
 /// Rejects quorum and sibling settings for strong buckets, which have neither.
 fn check_strong(request: &BucketRequest) -> Result<(), AdminError> {
-    let unsupported = [
-        PropertyGroup::Reads,
-        PropertyGroup::Writes,
-        PropertyGroup::Mode,
-        PropertyGroup::MaxSiblings,
-    ];
-    let has_unsupported = request.groups.iter().any(|group| unsupported.contains(group));
+    let has_unsupported = request.changed.iter().any(|&property| property != Property::Ttl);
     if request.bucket.is_strong() && has_unsupported { Err(only_ttl_error()) } else { Ok(()) }
 }
 

@@ -101,7 +101,7 @@ impl Membership {
         let creation = BucketRequest {
             bucket: choice.request.bucket.clone(),
             mutable: MutableProperties::default(),
-            groups: Vec::new(),
+            changed: Vec::new(),
             ..choice.request
         };
         let facts = admin::bucket_facts(

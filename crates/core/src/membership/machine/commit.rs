@@ -26,7 +26,7 @@ use crate::membership::MembershipMessage;
 use crate::membership::admin::{AdminError, AdminId, AdminResponse, PlanDigest};
 use crate::membership::facts::{ChangeFacts, Facts};
 use crate::membership::register::{Proposer, ProposerStep, RegisterMessage};
-use crate::ring::{Danger, Plan, Ring, RingVersion, StagedChange};
+use crate::ring::{Danger, Member, Plan, Ring, RingVersion, StagedChange};
 use crate::time::{Deadline, Instant};
 
 /// How long to wait for votes before the first retry.
@@ -82,11 +82,7 @@ impl Membership {
         if plan.version() != version || has_changed {
             return Err(AdminError::StaleVersion { requested: version, current: Box::new(plan) });
         }
-        versions::check_joiner_versions(
-            &plan,
-            self.published.common_format(&self.shared),
-            &self.shared,
-        )?;
+        self.check_joiners(&plan)?;
         if plan.ring.uses_regions() && !self.shared.member_ring()?.uses_regions() {
             versions::require_regions(&self.shared)?;
         }
@@ -96,6 +92,13 @@ impl Membership {
         check_data_loss(&plan.give_up, &plan.dangers, accepted_losses, &self.shared)?;
         let requester = Requester { id, deadline, proposed_ring: Arc::new(plan.ring) };
         self.attempts.propose_for(requester, &mut self.shared)
+    }
+
+    /// Fails if a node of the plan can't become a member as it is.
+    pub(super) fn check_joiners(&self, plan: &Plan) -> Result<(), AdminError> {
+        check_zones(&plan.ring, &self.shared)?;
+        let format = self.published.common_format(&self.shared);
+        versions::check_joiner_versions(plan, format, &self.shared)
     }
 
     /// Handles a commit while a change is in progress: stops waiting for the nodes that the plan declares
@@ -138,6 +141,24 @@ impl Membership {
             &mut self.shared,
         );
     }
+}
+
+/// Fails if a new member lands in the default zone without having named it, while others have zones. The planner would
+/// take it for a zone of its own, wherever it stands.
+fn check_zones(next: &Ring, cx: &Shared) -> Result<(), AdminError> {
+    let ring = cx.member_ring()?;
+    let is_new = |node: NodeId| ring.awaits_members || !ring.members.contains_key(&node);
+    let has_named_default = |node: NodeId| {
+        cx.facts.facts().nodes.get(&node).is_some_and(|fact| fact.zone == Member::NO_ZONE)
+    };
+    let names: Vec<String> = (next.members.iter())
+        .filter(|&(&node, member)| is_new(node) && !member.has_zone() && !has_named_default(node))
+        .map(|(_, member)| member.name.clone())
+        .collect();
+    if names.is_empty() || !next.members.values().any(Member::has_zone) {
+        return Ok(());
+    }
+    Err(AdminError::ZoneMissing { names })
 }
 
 impl Attempts {

@@ -38,6 +38,7 @@ pub(super) struct Snapshot {
     pub(super) transition: Option<Arc<Transition>>,
     /// The dead nodes, which moves don't wait for.
     pub(super) dead: Arc<BTreeSet<NodeId>>,
+    pub(super) restored: RingVersion,
 }
 
 /// The durable state, the saves in flight, and the messages waiting for them.
@@ -76,6 +77,7 @@ impl Disk {
             access: Arc::new(facts.access.clone()),
             transition,
             dead: Arc::new(facts.dead()),
+            restored: facts.change.restored,
         };
         Self {
             last_save_id: SaveId::default(),
@@ -180,6 +182,7 @@ pub(super) fn save_facts(cx: &mut Shared) {
         access: reuse_if_equal(&saved.access, &facts.access),
         transition: cx.moves.transition.clone(),
         dead: reuse_if_equal(&saved.dead, &facts.dead()),
+        restored: facts.change.restored,
     };
     let save = Save::Cluster { cluster, format, facts: Box::new(facts) };
     let id = cx.disk.next_id();

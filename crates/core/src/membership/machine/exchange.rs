@@ -6,7 +6,6 @@
 
 use super::join::Joiner;
 use super::shared::Shared;
-use super::spread::Pushes;
 use super::{identity, versions};
 use crate::identity::NodeId;
 use crate::membership::MembershipMessage;
@@ -82,30 +81,30 @@ pub(super) fn on_digest(from: NodeId, digest: &FactsDigest, cx: &mut Shared) {
     }
 }
 
+/// Merges a peer's facts. Returns whether they were its response to a digest.
 pub(super) fn on_delta(
     from: NodeId,
     facts: &Facts,
     wants: Option<FactsDigest>,
-    pushes: &mut Pushes,
     cx: &mut Shared,
-) {
+) -> bool {
     let mut facts = facts.clone();
     if !identity::screen_facts(&mut facts, cx) || versions::may_omit_decision(from, cx) {
-        return;
+        return false;
     }
     if versions::may_have_stripped_ring(from, &facts, cx) {
-        return contact_members(&facts, cx);
+        contact_members(&facts, cx);
+        return false;
     }
     cx.merge_facts(&facts);
-    let Some(wants) = wants else { return };
-    pushes.on_answer(from);
-    if !identity::check_digest(&wants, cx) {
-        return;
+    let Some(wants) = wants else { return false };
+    if identity::check_digest(&wants, cx) {
+        let facts = cx.facts.delta_for(&wants);
+        if facts != Facts::default() {
+            cx.send_facts(from, facts, None);
+        }
     }
-    let facts = cx.facts.delta_for(&wants);
-    if facts != Facts::default() {
-        cx.send_facts(from, facts, None);
-    }
+    true
 }
 
 pub(super) fn on_push(from: NodeId, number: u64, facts: &Facts, cx: &mut Shared) {

@@ -53,6 +53,8 @@ struct Discovery {
     backoff: Duration,
     /// Seeds that were reached in this round and know no cluster.
     seeds_without_cluster: BTreeSet<String>,
+    /// Whether any seed has turned out to be another node, and not this one.
+    has_met_peer: bool,
     /// Members of the discovered cluster. This node announces itself to them once its facts are durable.
     contacts: BTreeSet<NodeId>,
 }
@@ -63,6 +65,7 @@ impl Discovery {
             next_round: now,
             backoff,
             seeds_without_cluster: BTreeSet::new(),
+            has_met_peer: false,
             contacts: BTreeSet::new(),
         }
     }
@@ -115,6 +118,7 @@ impl Joiner {
         let (me, member) = (cx.config.me, cx.config.member());
         let ring = Ring {
             strong_databases: config.strong_databases,
+            awaits_members: self.discovery.as_ref().is_some_and(|discovery| discovery.has_met_peer),
             regions: vec![cx.config.region.as_deref().map_or_else(Region::default, Region::first)],
             ..Ring::bootstrap(config.cluster, config.partitions, config.replicas, me, member)
         };
@@ -123,11 +127,12 @@ impl Joiner {
         cx.merge_facts(&Facts { ring: Some(Arc::new(ring)), ..Facts::default() });
     }
 
-    pub(super) fn record_seed(&mut self, seed: &str, introduction: Introduction) {
+    pub(super) fn record_seed(&mut self, seed: &str, introduction: Introduction, cx: &Shared) {
         if let Some(discovery) = &mut self.discovery
             && introduction.cluster.is_none()
         {
             discovery.seeds_without_cluster.insert(seed.to_owned());
+            discovery.has_met_peer |= introduction.node != cx.config.me;
         }
     }
 

@@ -283,6 +283,7 @@ impl Membership {
         exchange::gossip_round(&self.joiner, &mut self.shared);
         moving::broadcast_progress(&mut self.shared);
         self.pushes.resend(&mut self.shared);
+        self.catch_up.retry(&mut self.shared);
     }
 
     /// Handles a completed handshake.
@@ -327,7 +328,11 @@ impl Membership {
         if let Some(heartbeat) = self.shared.peers.extra_heartbeat(peer.node, wants_clock) {
             self.shared.send(peer.node, heartbeat);
         }
-        self.shared.sync_with(peer.node);
+        if self.catch_up.awaits(peer.node) {
+            self.shared.ask_for_facts(peer.node);
+        } else {
+            self.shared.sync_with(peer.node);
+        }
     }
 }
 

@@ -271,6 +271,13 @@ impl Shared {
         self.send(peer, MembershipMessage::Digest(digest));
     }
 
+    /// Like [`Self::sync_with`], but the peer responds even if its facts are the same.
+    pub(super) fn ask_for_facts(&mut self, peer: NodeId) {
+        let mut digest = self.facts.digest();
+        digest.staged = !digest.staged;
+        self.send(peer, MembershipMessage::Digest(digest));
+    }
+
     /// Responds to an operator's request.
     pub(super) fn reply(&mut self, id: AdminId, result: AdminResult) {
         self.out.push(MembershipEffect::Reply { id, result });

@@ -78,7 +78,8 @@ fn joining_status(cx: &Shared) -> impl Iterator<Item = MemberStatus> {
 fn name_conflict_status(cx: &Shared) -> impl Iterator<Item = MemberStatus> {
     planning::name_conflicts(cx).filter_map(move |(node, _)| {
         let fact = cx.facts.facts().nodes.get(&node)?;
-        let (name, zone) = (fact.name.clone(), fact.zone.clone());
+        let name = fact.name.clone();
+        let zone = crate::ring::Member::zone_or_default(&fact.zone);
         let member = Profile { name, zone, region: fact.region.clone(), weight: Weight::DEFAULT };
         Some(member_status(node, member, MemberState::Joining, cx))
     })

@@ -110,6 +110,9 @@ pub(super) fn check_joiner_versions(
     // Any value may have been renewed, and older releases can't decode it then.
     let needs_third = cx.disk.format >= DataFormat::THIRD;
     check(Feature::ThirdFormat, needs_third, |names| AdminError::FormatUnsupported { names })?;
+    // Older releases would merge properties by their groups, and undo concurrent changes.
+    let needs_fourth = cx.disk.format >= DataFormat::FOURTH;
+    check(Feature::FourthFormat, needs_fourth, |names| AdminError::FormatUnsupported { names })?;
     // A joiner may have stopped before this node heard its version.
     let format = cx.disk.format.max(DataFormat::SECOND);
     // Without its report, other joiners would go back to the write path of older releases.

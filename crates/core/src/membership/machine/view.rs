@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::catch_up::CatchUp;
 use super::join::Joiner;
 use super::shared::Shared;
 use super::{moving, time};
@@ -26,7 +27,7 @@ pub(super) struct PublishedView {
 impl PublishedView {
     /// Publishes the view if it has changed. The ring, buckets and moves are published only once they are
     /// durable.
-    pub(super) fn publish(&mut self, joiner: &Joiner, cx: &mut Shared) {
+    pub(super) fn publish(&mut self, joiner: &Joiner, catch_up: &CatchUp, cx: &mut Shared) {
         let addresses_changed = self.update_addresses(cx);
         let hints_in_place = moving::are_hints_in_place(cx);
         let view = View {
@@ -50,6 +51,8 @@ impl PublishedView {
             has_reached_only_minority: time::has_reached_only_minority(cx),
             set_back_from: cx.time.set_back_from,
             clock_lag: cx.time.clocks.lag(cx.live_peers()),
+            is_catching_up: catch_up.is_waiting(),
+            restored: cx.disk.facts.restored,
         };
         let same_view = match &self.view {
             Some(last_view) => views_equal(last_view, &view),
@@ -154,6 +157,7 @@ fn views_equal(a: &View, b: &View) -> bool {
         && (a.set_back_from, a.format, a.common_format)
             == (b.set_back_from, b.format, b.common_format)
         && a.has_reached_only_minority == b.has_reached_only_minority
+        && (a.is_catching_up, a.restored) == (b.is_catching_up, b.restored)
         && a.system_clocks == b.system_clocks
         && Arc::ptr_eq(&a.feature_levels, &b.feature_levels)
         && Arc::ptr_eq(&a.buckets, &b.buckets)

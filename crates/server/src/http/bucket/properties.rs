@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde_json::{Map, Value};
 use stator_client::human;
-use stator_core::access::Limits;
-use stator_core::bucket::{BucketFact, BucketProperties, MutableProperties, PropertyGroup};
+use stator_core::access::{LimitChange, Limits};
+use stator_core::bucket::{BucketFact, BucketProperties, MutableProperties, Property};
 use stator_core::object::ConflictRule;
 use stator_core::quorum::{
     ImpossibleQuorum, Level, QuorumMode, QuorumSettings, ReadQuorum, ReplicaCount, WriteQuorum,
@@ -45,14 +45,7 @@ pub(super) struct PropertyChanges {
     pub(super) n: Option<u8>,
     pub(super) conflicts: Option<ConflictRule>,
     mutable: Vec<Change>,
-    limits: Vec<(LimitKind, Option<u64>)>,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum LimitKind {
-    Requests,
-    ObjectBytes,
-    Bytes,
+    pub(super) limits: Vec<LimitChange>,
 }
 
 /// A change to a mutable property. `None` restores the default.
@@ -99,17 +92,15 @@ impl PropertyChanges {
             "requests_per_second" => {
                 let upper_bound = u64::from(u32::MAX);
                 let limit = optional(value, |value| parse_number(name, value, 1..=upper_bound))?;
-                self.limits.push((LimitKind::Requests, limit));
+                self.limits.push(LimitChange::Requests(limit.map(|limit| limit as u32)));
             }
             "max_object_bytes" => {
-                self.limits.push((
-                    LimitKind::ObjectBytes,
-                    optional(value, |value| parse_size(name, value))?,
-                ));
+                let limit = optional(value, |value| parse_size(name, value))?;
+                self.limits.push(LimitChange::ObjectBytes(limit));
             }
             "max_bytes" => {
-                self.limits
-                    .push((LimitKind::Bytes, optional(value, |value| parse_size(name, value))?));
+                let limit = optional(value, |value| parse_size(name, value))?;
+                self.limits.push(LimitChange::StoredBytes(limit));
             }
             _ => {
                 let level = optional(value, |value| parse_level(name, value))?;
@@ -119,29 +110,27 @@ impl PropertyChanges {
         Ok(())
     }
 
-    /// Returns the property groups that these changes affect.
-    pub(super) fn parts(&self) -> Vec<PropertyGroup> {
-        let part = |change: &Change| match change {
-            Change::Level("r" | "pr", _) => PropertyGroup::Reads,
-            Change::Level(..) => PropertyGroup::Writes,
-            Change::Mode(_) => PropertyGroup::Mode,
-            Change::Ttl(_) => PropertyGroup::Ttl,
-            Change::MaxSiblings(_) => PropertyGroup::MaxSiblings,
+    /// The mutable properties that these changes set.
+    pub(super) fn changed(&self) -> Vec<Property> {
+        let property = |change: &Change| match change {
+            Change::Level("r", _) => Property::R,
+            Change::Level("pr", _) => Property::Pr,
+            Change::Level("w", _) => Property::W,
+            Change::Level("pw", _) => Property::Pw,
+            Change::Level("dw", _) => Property::Dw,
+            Change::Level("region_confirms", _) => Property::RegionConfirms,
+            Change::Level(..) => Property::NodeConfirms,
+            Change::Mode(_) => Property::Mode,
+            Change::Ttl(_) => Property::Ttl,
+            Change::MaxSiblings(_) => Property::MaxSiblings,
         };
-        self.mutable.iter().map(part).collect()
+        self.mutable.iter().map(property).collect()
     }
 
-    /// Returns the bucket's new limits, or `None` if they are unchanged.
-    pub(super) fn apply_limits(&self, current: Limits) -> Option<Limits> {
-        let mut limits = current;
-        for (limit, max) in &self.limits {
-            match limit {
-                LimitKind::Requests => limits.requests = max.map(|max| max as u32),
-                LimitKind::ObjectBytes => limits.object_bytes = *max,
-                LimitKind::Bytes => limits.stored_bytes = *max,
-            }
-        }
-        (limits != current).then_some(limits)
+    /// Returns `current` with the new limits.
+    pub(super) fn apply_limits(&self, mut current: Limits) -> Limits {
+        self.limits.iter().for_each(|&change| current.apply(change));
+        current
     }
 
     /// Returns the mutable properties with these changes applied. A quorum that the bucket's replicas can't

@@ -125,7 +125,7 @@ fn choice_that_loses_in_a_split_is_reported_until_the_winner_is_accepted() {
             n: None,
             conflicts: Some(ConflictRule::Siblings),
             mutable: MutableProperties::default(),
-            groups: Vec::new(),
+            changed: Vec::new(),
         };
         drill.world.send_admin_request(0, accept);
         drill.wait(1);

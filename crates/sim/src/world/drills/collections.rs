@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use stator_core::bucket::{MutableProperties, PropertyGroup};
+use stator_core::bucket::{MutableProperties, Property};
 use stator_core::membership::admin::AdminRequest;
 use stator_core::object::{Content, ObjectKey};
 use stator_core::protocol::request::{ClientResult, Operation, Outcome};
@@ -578,8 +578,8 @@ fn refill_gets_expiry_of_bucket_while_an_owner_is_down() {
         let key = key("sessions", "key");
         let mutable =
             MutableProperties { ttl: Some(Duration::from_mins(1)), ..MutableProperties::default() };
-        let (bucket, groups) = (key.bucket().clone(), vec![PropertyGroup::Ttl]);
-        let create = AdminRequest::SetBucket { bucket, n: None, conflicts: None, mutable, groups };
+        let (bucket, changed) = (key.bucket().clone(), vec![Property::Ttl]);
+        let create = AdminRequest::SetBucket { bucket, n: None, conflicts: None, mutable, changed };
         drill.world.send_admin_request(0, create);
         drill.wait(5);
         drill.update(0, &key, member("a", true), Expiry::Default);

@@ -272,6 +272,8 @@ pub(crate) struct RingMessage {
     pub(crate) converted: u32,
     #[prost(message, repeated, tag = "16")]
     pub(crate) regions: ::prost::alloc::vec::Vec<RegionMessage>,
+    #[prost(bool, tag = "17")]
+    pub(crate) awaits_members: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct RegionMessage {

@@ -1126,6 +1126,8 @@ pub(crate) struct FactsMessage {
     pub(crate) converting: u32,
     #[prost(uint64, tag = "14")]
     pub(crate) converting_ring: u64,
+    #[prost(uint64, tag = "15")]
+    pub(crate) restored: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct GenerationEntry {
@@ -1216,6 +1218,8 @@ pub(crate) struct FactsDigestMessage {
     pub(crate) uses_types: bool,
     #[prost(uint64, tag = "10")]
     pub(crate) halted: u64,
+    #[prost(uint64, tag = "11")]
+    pub(crate) restored: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct NodeVersionEntry {
@@ -1321,6 +1325,8 @@ pub(crate) struct BucketFactMessage {
     pub(crate) chosen_n: ::core::option::Option<ChoiceMessage>,
     #[prost(message, optional, tag = "11")]
     pub(crate) chosen_conflicts: ::core::option::Option<ChoiceMessage>,
+    #[prost(message, repeated, tag = "12")]
+    pub(crate) properties: ::prost::alloc::vec::Vec<MomentMessage>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct ChoiceMessage {
@@ -1356,7 +1362,7 @@ pub(crate) struct NameEntry {
     #[prost(message, optional, tag = "3")]
     pub(crate) user: ::core::option::Option<UserMessage>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub(crate) struct BucketLimits {
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) bucket: ::prost::bytes::Bytes,
@@ -1419,7 +1425,7 @@ pub(crate) struct GrantEntry {
     #[prost(message, optional, tag = "5")]
     pub(crate) at: ::core::option::Option<MomentMessage>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub(crate) struct LimitsMessage {
     #[prost(message, optional, tag = "1")]
     pub(crate) at: ::core::option::Option<MomentMessage>,
@@ -1429,6 +1435,8 @@ pub(crate) struct LimitsMessage {
     pub(crate) object_bytes: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "4")]
     pub(crate) stored_bytes: ::core::option::Option<u64>,
+    #[prost(message, repeated, tag = "5")]
+    pub(crate) last_changes: ::prost::alloc::vec::Vec<MomentMessage>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub(crate) struct CopyResponseMessage {

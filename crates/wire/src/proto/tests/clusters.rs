@@ -8,7 +8,8 @@ use proptest::option;
 use proptest::prelude::{BoxedStrategy, Just, Strategy, any, prop_oneof};
 use proptest::sample::{Index, select};
 use stator_core::access::{
-    Access, Grant, Limits, PasswordHash, Permission, Scope, Secret, SecretId, User, UserEntry,
+    Access, Grant, Limits, PasswordHash, Permission, Scope, Secret, SecretId, StampedLimits, User,
+    UserEntry,
 };
 use stator_core::bucket::{
     BucketFact, Choices, FixedProperties, LastChanges, Moment, MutableProperties,
@@ -82,6 +83,7 @@ pub(super) fn ring() -> BoxedStrategy<Ring> {
                 forced: (version.0 % 2 == 0).then_some(version).into_iter().collect(),
                 cancellation: None,
                 reinstated: 0,
+                awaits_members: false,
                 converted: Databases::default(),
                 strong_databases: version.0 % 3 == 0,
                 table: starts.into_iter().map(owners).collect(),
@@ -169,7 +171,7 @@ pub(super) fn bucket_fact() -> impl Strategy<Value = BucketFact> {
     let moment = || (stamp(), node());
     let changed = prop_oneof![
         moment().prop_map(LastChanges::all),
-        [moment(), moment(), moment(), moment(), moment()].prop_map(LastChanges),
+        proptest::array::uniform(moment()).prop_map(LastChanges::from_groups),
     ];
     (fixed, moment(), mutable, changed).prop_map(|(fixed, created_at, mutable, last_changes)| {
         let choices = Choices::default();
@@ -183,6 +185,7 @@ fn change() -> impl Strategy<Value = ChangeFacts> {
             previous,
             settled,
             halted: RingVersion::NONE,
+            restored: RingVersion::NONE,
             dead,
         },
     )
@@ -192,10 +195,10 @@ fn moment() -> impl Strategy<Value = Moment> {
     (stamp(), node())
 }
 
-fn limits() -> impl Strategy<Value = (Limits, Moment)> {
+fn limits() -> impl Strategy<Value = StampedLimits> {
     (option::of(any::<u32>()), option::of(any::<u64>()), option::of(any::<u64>()), moment())
         .prop_map(|(requests, object_bytes, stored_bytes, at)| {
-            (Limits { requests, object_bytes, stored_bytes }, at)
+            StampedLimits::new(Limits { requests, object_bytes, stored_bytes }, at)
         })
 }
 
@@ -273,6 +276,7 @@ fn facts_digest() -> impl Strategy<Value = FactsDigest> {
             previous,
             settled,
             halted: RingVersion::NONE,
+            restored: RingVersion::NONE,
             dead,
         },
     );

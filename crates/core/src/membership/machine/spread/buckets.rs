@@ -135,10 +135,7 @@ impl Pushes {
             due.extend(acked.difference(answered).copied().filter(|&node| asked.insert(node)));
         }
         for node in due {
-            let mut digest = cx.facts.digest();
-            // A member whose facts match the digest wouldn't respond.
-            digest.staged = !digest.staged;
-            cx.send(node, MembershipMessage::Digest(digest));
+            cx.ask_for_facts(node);
         }
     }
 

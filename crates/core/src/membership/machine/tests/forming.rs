@@ -179,6 +179,39 @@ fn init_with_join_founds_only_if_no_seed_has_cluster() {
 }
 
 #[test]
+fn founder_with_peers_takes_no_data_before_the_first_commit() {
+    let takes_data = |world: &World| {
+        let view = world.nodes[&id(1)].view.as_ref();
+        view.is_some_and(|view| view.ring_as_coordinator().is_some())
+    };
+    let mut world = World::new(1);
+    world.start(id(2), &join_flags(&["n1"]));
+    world.start(id(1), &Flags { bootstrap: Some(CLUSTER), ..join_flags(&["n2"]) });
+    world.run(Duration::from_secs(20));
+    world.kill(id(1));
+    world.restart(id(1));
+    world.run(Duration::from_secs(5));
+    assert_eq!(world.version(id(1)), 1);
+    assert!(!takes_data(&world));
+    assert_committed(&world.commit(id(1), 2));
+    world.run_until("the cluster takes data", takes_data);
+}
+
+#[test]
+fn joiner_of_a_cluster_with_zones_must_name_one() {
+    let in_zone = |zone: &str, flags| Flags { zone: zone.to_owned(), ..flags };
+    let mut world = World::new(1);
+    world.start(id(1), &in_zone("a", founder_flags()));
+    world.start(id(2), &join_flags(&["n1"]));
+    world.run(Duration::from_secs(5));
+    assert_eq!(world.commit(id(1), 2), Err(AdminError::ZoneMissing { names: vec![name(id(2))] }));
+    world.kill(id(2));
+    world.start(id(2), &in_zone("default", join_flags(&["n1"])));
+    world.run(Duration::from_secs(5));
+    assert_committed(&world.commit(id(1), 2));
+}
+
+#[test]
 fn init_with_join_joins_cluster_of_seed() {
     let mut world = World::cluster(1, 2);
     let flags = Flags {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::super::shared::MAX_INLINE_BUCKETS;
 use super::world::{World, assert_nothing_planned, assert_refused, id};
-use crate::bucket::{MutableProperties, PropertyGroup};
+use crate::bucket::{MutableProperties, Property};
 use crate::membership::MembershipMessage;
 use crate::membership::admin::{AdminError, AdminRequest, AdminResponse, AdminResult};
 use crate::membership::effect::{MembershipEffect, MembershipInput};
@@ -22,12 +22,12 @@ fn carts() -> BucketName {
 
 fn set(bucket: BucketName, n: Option<u8>, conflicts: Option<ConflictRule>) -> AdminRequest {
     let mutable = MutableProperties::default();
-    AdminRequest::SetBucket { bucket, n, conflicts, mutable, groups: Vec::new() }
+    AdminRequest::SetBucket { bucket, n, conflicts, mutable, changed: Vec::new() }
 }
 
-fn change(group: PropertyGroup, mutable: MutableProperties) -> AdminRequest {
-    let (bucket, groups) = (carts(), vec![group]);
-    AdminRequest::SetBucket { bucket, n: None, conflicts: None, mutable, groups }
+fn change(property: Property, mutable: MutableProperties) -> AdminRequest {
+    let (bucket, changed) = (carts(), vec![property]);
+    AdminRequest::SetBucket { bucket, n: None, conflicts: None, mutable, changed }
 }
 
 fn is_invalid(error: &AdminError) -> bool {
@@ -63,10 +63,10 @@ fn change_of_properties_waits_briefly_for_a_silent_member() {
 fn change_at_node_that_missed_creation_keeps_other_properties() {
     let mut world = World::cluster(1, 3);
     let (defaults, ttl) = (MutableProperties::default(), Some(Duration::from_hours(1)));
-    world.submit(id(1), change(PropertyGroup::Ttl, MutableProperties { ttl, ..defaults }));
+    world.submit(id(1), change(Property::Ttl, MutableProperties { ttl, ..defaults }));
     world.submit(
         id(2),
-        change(PropertyGroup::MaxSiblings, MutableProperties { max_siblings: 7, ..defaults }),
+        change(Property::MaxSiblings, MutableProperties { max_siblings: 7, ..defaults }),
     );
     world.run(Duration::from_secs(5));
     let merged = world.facts(id(3)).buckets[&carts()].mutable;
@@ -152,7 +152,7 @@ fn first_write_does_not_reset_properties() {
     let mut world = World::cluster(1, 3);
     world.split(&[1], &[2, 3]);
     let mutable = MutableProperties { max_siblings: 7, ..MutableProperties::default() };
-    let result = world.call(id(2), change(PropertyGroup::MaxSiblings, mutable));
+    let result = world.call(id(2), change(Property::MaxSiblings, mutable));
     assert!(matches!(result, Ok(AdminResponse::BucketSet(_))));
     world.run(Duration::from_secs(1));
     world.step(
@@ -250,7 +250,7 @@ fn impossible_buckets_are_refused() {
     let quorum = QuorumSettings { w: Some(Level::Count(4)), ..QuorumSettings::default() };
     let no_siblings = MutableProperties { max_siblings: 0, ..MutableProperties::default() };
     for mutable in [MutableProperties { quorum, ..MutableProperties::default() }, no_siblings] {
-        assert_refused(&world.call(id(1), change(PropertyGroup::Writes, mutable)), is_invalid);
+        assert_refused(&world.call(id(1), change(Property::W, mutable)), is_invalid);
     }
 }
 
@@ -287,15 +287,23 @@ fn concurrent_changes_to_different_properties_merge() {
         let mut world = World::cluster(seed, 3);
         assert!(world.call(id(3), set(carts(), None, None)).is_ok());
         world.run(Duration::from_secs(3));
-        let with_limit = MutableProperties { max_siblings: 7, ..MutableProperties::default() };
-        let ttl = Some(Duration::from_mins(5));
-        let with_ttl = MutableProperties { ttl, ..MutableProperties::default() };
-        world.submit(id(1), change(PropertyGroup::MaxSiblings, with_limit));
-        world.submit(id(2), change(PropertyGroup::Ttl, with_ttl));
+        let all = Some(Level::All);
+        let quorum =
+            QuorumSettings { r: all, pr: all, w: all, pw: all, ..QuorumSettings::default() };
+        let values =
+            MutableProperties { quorum, ttl: Some(Duration::from_mins(5)), max_siblings: 7 };
+        for (node, properties) in [
+            (1, [Property::MaxSiblings, Property::R, Property::Pw]),
+            (2, [Property::Ttl, Property::Pr, Property::W]),
+        ] {
+            for property in properties {
+                world.submit(id(node), change(property, values));
+            }
+        }
         world.run(Duration::from_secs(10));
         for number in 1..=3 {
             let view = world.nodes[&id(number)].view.clone().expect("a published view");
-            assert_eq!(view.bucket(&carts()).mutable, MutableProperties { ttl, ..with_limit });
+            assert_eq!(view.bucket(&carts()).mutable, values);
         }
     }
 }

@@ -4,9 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::world::{NetworkFaults, World, assert_committed, assert_refused, id};
-use crate::access::{ChangeError, Grant, Revocation, Secret, SecretId, UserChange, UserName};
+use crate::access::{
+    ChangeError, Grant, LimitChange, Limits, Revocation, Secret, SecretId, UserChange, UserName,
+};
 use crate::identity::NodeId;
 use crate::membership::admin::{AdminError, AdminRequest, AdminResponse, AdminResult};
+use crate::object::BucketName;
 use crate::ring::StagedChange;
 
 const NODES: u64 = 5;
@@ -23,7 +26,7 @@ fn change() -> UserChange {
         revoked_secrets: Revocation::None,
         added_grants: Vec::new(),
         revoked_grants: Vec::new(),
-        limits: None,
+        limits: Vec::new(),
     }
 }
 
@@ -83,6 +86,62 @@ fn new_user_reaches_all_nodes() {
     assert_refused(&add(&mut world, 3), |error| {
         *error == AdminError::User(ChangeError::Exists(ann()))
     });
+}
+
+fn serves(world: &World, node: NodeId) -> bool {
+    world.nodes[&node].view.as_ref().is_some_and(|view| !view.is_catching_up)
+}
+
+/// Only one of the peers that the node reaches knows of the removal.
+#[test]
+fn starting_node_serves_no_user_who_was_removed_meanwhile() {
+    for seed in 0..20 {
+        let mut world = World::cluster(seed, NODES);
+        assert!(add(&mut world, 1).is_ok());
+        world.run(Duration::from_secs(3));
+        world.kill(id(5));
+        world.split(&[4], &[1, 2, 3]);
+        assert!(world.call(id(1), AdminRequest::RemoveUser(ann())).is_ok());
+        world.split(&[5], &[1, 2]);
+        world.restart(id(5));
+        world.run_until("it serves", |world| serves(world, id(5)));
+        assert_eq!(accepts_token(&world, id(5), 1), Some(false), "seed {seed}");
+    }
+}
+
+#[test]
+fn starting_node_waits_only_for_answers_and_only_briefly() {
+    let mut world = World::cluster(1, NODES);
+    for (silent_peers, max_wait) in [(&[][..], 1), (&[1, 2, 3, 4], 4)] {
+        world.kill(id(5));
+        world.split(&[5], silent_peers);
+        world.restart(id(5));
+        assert!(!serves(&world, id(5)));
+        world.run(Duration::from_secs(max_wait));
+        assert!(serves(&world, id(5)));
+    }
+}
+
+#[test]
+fn concurrent_changes_to_different_limits_merge() {
+    let mut world = World::cluster(1, NODES);
+    assert!(add(&mut world, 1).is_ok());
+    world.run(Duration::from_secs(3));
+    let bucket = BucketName::new("carts".into()).expect("a name");
+    for (node, limit) in
+        [(1, LimitChange::Requests(Some(7))), (2, LimitChange::StoredBytes(Some(9)))]
+    {
+        let changes = vec![limit];
+        world.submit(id(node), change_user(UserChange { limits: changes.clone(), ..change() }));
+        world.submit(id(node), AdminRequest::LimitBucket { bucket: bucket.clone(), changes });
+    }
+    world.run(Duration::from_secs(10));
+    let both = Limits { requests: Some(7), object_bytes: None, stored_bytes: Some(9) };
+    for node in (1..=NODES).map(id) {
+        let access = &world.facts(node).access;
+        assert_eq!(access.bucket_limits(&bucket), Some(both));
+        assert_eq!(access.names[&ann()].user.as_ref().map(|user| user.limits.values), Some(both));
+    }
 }
 
 #[test]

@@ -48,6 +48,7 @@ pub(super) struct Flags {
     pub(super) seeds: Vec<String>,
     /// The node's address. By default it is derived from the node's number.
     pub(super) address: Option<String>,
+    pub(super) zone: String,
 }
 
 #[derive(Debug, Default)]
@@ -203,7 +204,7 @@ impl World {
             boot: BootNumber(entry.directory.boot),
             nonce: BootNonce(nonce),
             name: label.to_owned(),
-            zone: String::new(),
+            zone: flags.zone.clone(),
             weight: Weight::DEFAULT,
             addresses: Addresses { peer: entry.address.clone(), ..Addresses::default() },
             seeds: flags.seeds.clone(),

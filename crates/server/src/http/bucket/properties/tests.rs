@@ -16,7 +16,7 @@ fn apply_changes(document: &Value) -> Result<Document, Problem> {
         conflicts: changes.conflicts.unwrap_or(defaults.fixed.conflicts),
     };
     let mutable = changes.apply(&defaults, None)?;
-    let limits = changes.apply_limits(Limits::default()).unwrap_or_default();
+    let limits = changes.apply_limits(Limits::default());
     Ok(stator_status::bucket::document(
         &name,
         &BucketProperties { fixed, mutable },
@@ -52,8 +52,8 @@ fn limits_have_units_and_can_be_lifted() {
     let lifted = json!({ "max_bytes": null });
     let changes =
         PropertyChanges::parse(lifted.as_object().expect("an object")).expect("valid change");
-    assert_eq!(changes.apply_limits(current), Some(Limits { stored_bytes: None, ..current }));
-    assert_eq!(PropertyChanges::default().apply_limits(current), None);
+    assert_eq!(changes.apply_limits(current), Limits { stored_bytes: None, ..current });
+    assert_eq!(PropertyChanges::default().apply_limits(current), current);
     for max_bytes in [json!(0), json!("much"), json!(-1), json!(1.5)] {
         let problem = apply_changes(&json!({ "max_bytes": max_bytes })).expect_err("no size");
         assert!(problem.detail().contains("max_bytes=none"), "{}", problem.detail());
