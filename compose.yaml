@@ -6,8 +6,11 @@
 #   docker compose exec n1 stator cluster plan
 #   docker compose exec n1 stator cluster commit --version 2
 #   docker compose exec n1 stator verify
+#   export STATOR_TOKEN=$(docker compose exec -T n1 stator user add me --token --grant 'all:*' --grant cluster)
+#   curl -H "Authorization: Bearer $STATOR_TOKEN" -X PUT -d milk http://127.0.0.1:7411/v1/kv/carts/ann
+#   REDISCLI_AUTH=$STATOR_TOKEN redis-cli -p 7422 set greeting hello
 #
-# Node k answers HTTP at 127.0.0.1:74k1 and Redis clients at 74k2, as in `stator demo`.
+# Node k answers HTTP at 127.0.0.1:74k1 and Redis clients at 74k2, as in `stator demo`, but serves only users.
 # n1 founds the cluster, and only if all others are there and know of none: should its volume be lost,
 # it starts with the same flags, finds the cluster, and asks for its partitions.
 # For TLS, add packaging/compose.tls.yaml.

@@ -6,7 +6,6 @@
 
 x-tls: &tls
   environment:
-    STATOR_TLS: required
     STATOR_TLS_CERT: /tls/cert.pem
     STATOR_TLS_KEY: /tls/key.pem
     STATOR_TLS_CA: /tls/ca.pem

@@ -37,7 +37,7 @@ pub(crate) struct ServeArgs {
     /// The host at which peers and clients reach this node; the port, if any, is for peers only
     #[arg(long, value_name = "HOST[:PORT]")]
     pub(crate) advertise: Option<String>,
-    /// The failure domain of this node, such as a rack or an availability zone
+    /// The failure domain of this node, such as a rack or an availability zone; needed to join a cluster that has zones
     #[arg(long)]
     pub(crate) zone: Option<String>,
     /// The region of this node, which never changes; each region has its own copies of all data [default: the
@@ -59,7 +59,11 @@ pub(crate) struct ServeArgs {
     /// A second HTTP port on the address of --http, so that probes and operators needn't queue behind clients
     #[arg(long, value_name = "PORT")]
     pub(crate) admin_port: Option<String>,
-    /// Whether clients may connect without TLS if there is a certificate: optional or required
+    /// While the cluster has no users, let other machines read, write and delete everything
+    #[arg(long)]
+    pub(crate) no_auth: bool,
+    /// Whether clients must use TLS: required, or optional during a migration [default: required if there is a
+    /// certificate]
     #[arg(long, value_name = "WHEN")]
     pub(crate) tls: Option<String>,
     /// The node's certificate for TLS on the HTTP and Redis ports (PEM); it may be renewed at any time
@@ -68,7 +72,7 @@ pub(crate) struct ServeArgs {
     /// The private key of the certificate (PEM)
     #[arg(long, value_name = "FILE")]
     pub(crate) tls_key: Option<String>,
-    /// The CA of the other nodes' certificates (PEM), used when the console must query them over TLS
+    /// The CA of the other nodes' certificates (PEM), for this node's requests to their HTTP ports
     /// [default: the system's CAs]
     #[arg(long, value_name = "FILE")]
     pub(crate) tls_ca: Option<String>,

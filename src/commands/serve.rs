@@ -33,6 +33,7 @@ use crate::signals::StopSignals;
 use crate::traces::Exporter;
 use crate::{logs, open_files, output, private_files};
 
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs a node until a signal arrives or the node fails.
@@ -61,6 +62,11 @@ pub(super) async fn run(args: ServeArgs) -> CommandResult {
         );
     }
     if secret.current.iter().chain(&secret.older).any(|secret| is_guessable(secret)) {
+        // An existing cluster must start, or its secret could never be changed.
+        if settings.may_found() && !stator_node::knows_cluster(&settings.data) {
+            return Err(Failure::usage(format!("the cluster secret can be guessed, so it founds no cluster ({})", secret.source))
+                .with_advice("create one with `stator secret`. To join a cluster that has this one, start with --join alone"));
+        }
         tracing::warn!(
             "{WEAK_SECRET_WARNING}; see \"Changing the cluster secret\" in docs/security.md"
         );
@@ -171,6 +177,10 @@ async fn serve(
             return Ok(StopReason::Signalled);
         }
     };
+    // Until then, the ports hold their clients, and a user who was removed meanwhile gets nothing.
+    while node.handle().view().is_catching_up {
+        tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
+    }
     let access = access_control(settings, secret, node.handle().name())?;
     let freezes = FreezeDetector::start(node.handle().outage_probe()).map_err(|error| {
         Failure::new(format!("can't start a thread: {error}"))
@@ -192,6 +202,7 @@ async fn serve(
         let config = RespConfig {
             memory: http.memory.clone(),
             freezes: http.freezes.clone(),
+            without_users: settings.without_users(address),
             ..resp_config(settings, tls, &access)
         };
         let shutdown = wait_for_shutdown(shutdown_rx.clone());
@@ -221,7 +232,7 @@ async fn serve(
     // Don't warn on a joining node, which has no ring and hasn't received the users yet.
     if view.ring.is_some() && !view.access.is_enforced() && !exposed.is_empty() {
         tracing::warn!(
-            "anybody who can connect to {exposed} may do everything, since the cluster has no users: see \"Users\" in docs/security.md"
+            "anybody who can connect to {exposed} may do everything, since no_auth is set and the cluster has no users: see \"Users\" in docs/security.md"
         );
     }
     let unencrypted = settings.unencrypted_addresses().join(", ");
@@ -337,6 +348,7 @@ fn resp_config(settings: &Settings, tls: &Tls, access: &AccessControl) -> RespCo
 fn native_config(settings: &Settings, access: &AccessControl) -> NativeConfig {
     NativeConfig {
         access: access.clone(),
+        without_users: settings.without_users(settings.peer),
         max_key_bytes: settings.max_key_bytes,
         max_object_bytes: settings.max_object_bytes,
         ..NativeConfig::default()
@@ -438,6 +450,7 @@ fn http_config(
     HttpConfig {
         tls: tls.clone(),
         access: access.clone(),
+        without_users: settings.without_users(settings.http),
         unencrypted: settings.unencrypted_addresses(),
         exposed: settings.exposed_addresses(),
         max_key_bytes: settings.max_key_bytes,

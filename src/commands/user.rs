@@ -33,7 +33,9 @@ pub(super) async fn run(command: UserCommand) -> CommandResult {
                 warn_if_no_administrator(&client, None).await;
             } else {
                 client.remove_all_users().await?;
-                anstream::eprintln!("there are no users any more: everybody may do everything");
+                anstream::eprintln!(
+                    "there are no users any more: clients on loopback may do everything, and others need the cluster secret"
+                );
             }
             return Ok(Exit::Success);
         }

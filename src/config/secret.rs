@@ -30,6 +30,9 @@ pub(crate) const WEAK_SECRET_WARNING: &str = "the cluster secret can be guessed:
      key, or just a context, can test guesses on their own machine, and becomes an administrator \
      with the right one. Use a secret from `stator secret`, or from `stator secret --passphrase`";
 
+/// The start of the placeholders in `packaging/kubernetes/secret.example.yaml`. They are long, but public.
+const SAMPLE_PREFIX: &str = "replace-me";
+
 /// A secret file has only a few lines, so a larger file must be the wrong one.
 const MAX_FILE_BYTES: u64 = 64 * 1024;
 
@@ -185,12 +188,14 @@ pub(crate) fn generate() -> Result<String, Failure> {
     Ok(URL_SAFE_NO_PAD.encode(bytes))
 }
 
-/// Whether a secret is short or common enough to be brute-forced.
+/// Whether a secret is public, or short or common enough to be brute-forced.
 pub(crate) fn is_guessable(secret: &str) -> bool {
     let guesses = |text: &str| zxcvbn(text, &["stator"]).guesses_log10();
     // zxcvbn's estimate is capped at 2^64 guesses, so also rate the two halves separately.
     let (first, second) = secret.split_at(secret.floor_char_boundary(secret.len() / 2));
-    guesses(secret) < 19.0 || guesses(first) + guesses(second) < MIN_GUESSES_LOG10
+    secret.starts_with(SAMPLE_PREFIX)
+        || guesses(secret) < 19.0
+        || guesses(first) + guesses(second) < MIN_GUESSES_LOG10
 }
 
 /// Derives a secret from a passphrase. The result is an ordinary text secret, so nodes, clients and commands

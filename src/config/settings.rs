@@ -9,6 +9,7 @@ use stator_core::ring::{Region, Weight};
 use stator_core::time::Deadline;
 use stator_core::token::PartitionCount;
 use stator_node::{BytesPerSecond, DiskReserve};
+use stator_server::WithoutUsers;
 
 use crate::config::tls::path_setting;
 use crate::config::{
@@ -59,6 +60,7 @@ impl RespListener {
 }
 
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a setting of its own")]
 pub(crate) struct Settings {
     /// Empty if the operator gave no name; the node then chooses one.
     pub(crate) name: String,
@@ -69,6 +71,7 @@ pub(crate) struct Settings {
     pub(crate) advertise: String,
     /// The advertised peer port, if it differs from the listening port.
     pub(crate) advertise_peer_port: Option<u16>,
+    /// Empty if the operator named no zone.
     pub(crate) zone: String,
     pub(crate) region: Option<String>,
     pub(crate) weight: Weight,
@@ -76,6 +79,8 @@ pub(crate) struct Settings {
     pub(crate) http: SocketAddr,
     pub(crate) resp: RespListener,
     admin_port: Option<u16>,
+    /// Whether other machines may do everything while there are no users.
+    no_auth: bool,
     /// `None` if TLS is disabled.
     pub(crate) tls: Option<TlsSettings>,
     /// The path of the audit log, if enabled.
@@ -120,9 +125,7 @@ impl Settings {
                 layers,
                 "name",
                 "write 1 to 64 letters, digits, dots, dashes or underscores",
-                |text| {
-                    if text.is_empty() { Some(String::new()) } else { parse_name(text) }
-                },
+                parse_optional_name,
             )?,
             data: parse_data_dir(layers)?,
             init: parse_setting(layers, "init", "write true or false", parse_bool)?,
@@ -138,7 +141,7 @@ impl Settings {
                 layers,
                 "zone",
                 "write 1 to 64 letters, digits, dots, dashes or underscores",
-                parse_name,
+                parse_optional_name,
             )?,
             region: parse_setting(
                 layers,
@@ -174,6 +177,7 @@ impl Settings {
                 "write only a port, such as 7413: the address is that of --http",
                 |text| if text.is_empty() { Some(None) } else { text.parse().ok().map(Some) },
             )?,
+            no_auth: parse_setting(layers, "no_auth", "write true or false", parse_bool)?,
             tls: TlsSettings::parse(layers)?,
             audit_log: path_setting(layers, "audit_log")?,
             audit_writes: parse_setting(layers, "audit_writes", "write true or false", parse_bool)?,
@@ -352,6 +356,11 @@ impl Settings {
         Ok(())
     }
 
+    /// Whether a node that knows no cluster yet would found one.
+    pub(crate) const fn may_found(&self) -> bool {
+        self.init || self.join.is_empty()
+    }
+
     /// The second HTTP listener. It has the first one's IP address, so the same access rules fit both.
     pub(crate) fn admin_address(&self) -> Option<SocketAddr> {
         let mut address = self.http;
@@ -366,13 +375,27 @@ impl Settings {
         listeners.filter(is_open).map(|address| address.to_string()).collect()
     }
 
-    /// The addresses on which remote clients can connect without a client certificate.
+    /// Whom a listener for HTTP or the Redis protocol serves while there are no users. A client's address proves
+    /// nothing, since a proxy on this machine may connect for anybody.
+    pub(crate) fn without_users(&self, listener: SocketAddr) -> WithoutUsers {
+        if listener.ip().is_loopback() || self.requires_client_cert() || self.no_auth {
+            WithoutUsers::Open
+        } else {
+            WithoutUsers::Closed
+        }
+    }
+
+    /// The addresses on which strangers are served while there are no users.
     pub(crate) fn exposed_addresses(&self) -> Vec<String> {
-        let requires_client_cert =
-            self.tls.as_ref().is_some_and(|tls| tls.files.client_ca.is_some());
         let listeners = [Some(self.http), self.resp.address()].into_iter().flatten();
-        let is_open = |address: &SocketAddr| !address.ip().is_loopback() && !requires_client_cert;
-        listeners.filter(is_open).map(|address| address.to_string()).collect()
+        let is_exposed = |address: &SocketAddr| {
+            self.no_auth && !address.ip().is_loopback() && !self.requires_client_cert()
+        };
+        listeners.filter(is_exposed).map(|address| address.to_string()).collect()
+    }
+
+    fn requires_client_cert(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.files.client_ca.is_some())
     }
 
     /// The TLS mode, for logging.
@@ -447,9 +470,9 @@ pub(super) fn parse_setting<T>(
     parse(raw_value(layers, name).trim()).ok_or_else(|| invalid_setting(layers, name, advice))
 }
 
-fn parse_name(text: &str) -> Option<String> {
+fn parse_optional_name(text: &str) -> Option<String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
-    let is_valid = (1..=64).contains(&text.len()) && text.bytes().all(is_allowed);
+    let is_valid = text.len() <= 64 && text.bytes().all(is_allowed);
     is_valid.then(|| text.to_owned())
 }
 

@@ -56,6 +56,7 @@ mod s3;
 mod sentinel;
 mod snapshots;
 mod stored;
+mod strangers;
 mod strong;
 mod tls;
 #[cfg(feature = "otlp")]

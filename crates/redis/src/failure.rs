@@ -112,7 +112,8 @@ impl From<Denied> for Failure {
             Denied::NotSignedIn(_) | Denied::NoUser => {
                 Self::other("NOAUTH", "Authentication required.")
             }
-            Denied::SignedOut(_) => Self::other("NOAUTH", denied),
+            Denied::SignedOut(_) | Denied::NoUsersYet => Self::other("NOAUTH", denied),
+            Denied::UsersUnknown => Self::refused(denied),
             Denied::NoPermission { .. } => Self::other("NOPERM", denied),
             // Redis Cluster clients retry this error after a delay.
             Denied::RateLimited { .. } => Self::other("TRYAGAIN", denied),

@@ -83,6 +83,16 @@ struct Inner {
     no_users_at: tokio::sync::Mutex<Option<Instant>>,
 }
 
+/// Whom a listener serves while the cluster has no users.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum WithoutUsers {
+    /// Everybody. The listener is on loopback, requires client certificates, or was opened on purpose.
+    #[default]
+    Open,
+    /// Only those who have the cluster secret, or a token or key that is derived from it.
+    Closed,
+}
+
 /// The credentials that a client presents.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Credentials<'a> {

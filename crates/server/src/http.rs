@@ -64,7 +64,7 @@ pub use connection::{HttpListeners, serve, serve_with_limits};
 
 use std::time::Duration;
 
-use crate::access::AccessControl;
+use crate::access::{AccessControl, WithoutUsers};
 use crate::backend::DEFAULT_TIMEOUT;
 use crate::freeze::FreezeDetector;
 use crate::memory::Memory;
@@ -92,9 +92,10 @@ pub struct HttpConfig {
     pub tls: Tls,
     /// The access control, shared with the node's other APIs.
     pub access: AccessControl,
+    pub without_users: WithoutUsers,
     /// The listeners, including Redis ones, that accept unencrypted remote connections.
     pub unencrypted: Vec<String>,
-    /// The listeners, including Redis ones, that any remote client can connect to.
+    /// The listeners, including Redis ones, that serve any remote client while there are no users.
     pub exposed: Vec<String>,
 }
 
@@ -118,6 +119,7 @@ impl Default for HttpConfig {
             is_loopback: true,
             tls: Tls::Off,
             access: AccessControl::default(),
+            without_users: WithoutUsers::default(),
             unencrypted: Vec::new(),
             exposed: Vec::new(),
         }

@@ -27,7 +27,7 @@ mod socket;
 pub mod tls;
 mod workers;
 
-pub use access::{AccessControl, Audit};
+pub use access::{AccessControl, Audit, WithoutUsers};
 pub use backend::{Backend, BackendFuture};
 pub use freeze::FreezeDetector;
 pub use http::{HttpConfig, HttpListeners, serve, serve_with_limits};

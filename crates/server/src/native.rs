@@ -22,7 +22,7 @@ mod topology;
 
 pub use connection::{serve, serve_with_limits};
 
-use crate::access::AccessControl;
+use crate::access::{AccessControl, WithoutUsers};
 use crate::freeze::FreezeDetector;
 use crate::memory::Memory;
 
@@ -39,6 +39,7 @@ pub struct NativeConfig {
     pub freezes: FreezeDetector,
     /// Access control, shared with the node's other APIs.
     pub access: AccessControl,
+    pub without_users: WithoutUsers,
 }
 
 impl Default for NativeConfig {
@@ -49,6 +50,7 @@ impl Default for NativeConfig {
             memory: Memory::default(),
             freezes: FreezeDetector::default(),
             access: AccessControl::default(),
+            without_users: WithoutUsers::default(),
         }
     }
 }

@@ -39,7 +39,7 @@ pub use connection::{serve, serve_with_limits};
 
 use std::time::Duration;
 
-use crate::access::AccessControl;
+use crate::access::{AccessControl, WithoutUsers};
 use crate::backend::DEFAULT_TIMEOUT;
 use crate::freeze::FreezeDetector;
 use crate::memory::Memory;
@@ -65,6 +65,7 @@ pub struct RespConfig {
     pub tls: Tls,
     /// Access control, shared with the node's other APIs.
     pub access: AccessControl,
+    pub without_users: WithoutUsers,
 }
 
 impl Default for RespConfig {
@@ -78,6 +79,7 @@ impl Default for RespConfig {
             max_unread_bytes: 64 * 1024 * 1024,
             tls: Tls::Off,
             access: AccessControl::default(),
+            without_users: WithoutUsers::default(),
         }
     }
 }

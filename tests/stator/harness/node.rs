@@ -22,6 +22,8 @@ pub(crate) struct Node {
     pub(crate) peer: String,
     pub(crate) http: String,
     pub(crate) resp: String,
+    /// The address on which the ports of `http` and `resp` listen.
+    pub(crate) client_host: &'static str,
     pub(crate) data: PathBuf,
     /// The binary to run on the next start.
     pub(crate) binary: PathBuf,
@@ -40,6 +42,7 @@ impl Node {
             peer: format!("127.0.0.1:{port}"),
             http: format!("127.0.0.1:{}", port + 1),
             resp: format!("127.0.0.1:{}", port + 2),
+            client_host: "127.0.0.1",
             data: dir.join(name),
             binary: BINARY.into(),
             flags: Vec::new(),
@@ -74,8 +77,10 @@ impl Node {
     pub(crate) fn command(&self, extra_flags: &[&str]) -> Command {
         let mut command = isolated_command(&self.binary);
         command.args(["serve", "--name", &self.name, "--peer", &self.peer]);
-        command.args(["--http", &self.http]);
-        command.args(["--resp", &self.resp, "--shards", "2", "--data"]).arg(&self.data);
+        for (flag, address) in [("--http", &self.http), ("--resp", &self.resp)] {
+            command.arg(flag).arg(address.replace("127.0.0.1", self.client_host));
+        }
+        command.args(["--shards", "2", "--data"]).arg(&self.data);
         command.args(&self.flags).args(extra_flags);
         command.env("STATOR_REQUEST_TIMEOUT", format!("{REQUEST_TIMEOUT:?}"));
         let is_first = !self.data.exists() && !extra_flags.contains(&"--join");

@@ -22,6 +22,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     AccessControl, BackupStep, Caller, Credentials, InvalidCredentials, Requirement, Resource,
+    WithoutUsers,
 };
 use crate::backend::{Backend, NodeInfo, OperationFuture};
 
@@ -30,6 +31,7 @@ use crate::backend::{Backend, NodeInfo, OperationFuture};
 pub(crate) struct GuardedBackend {
     pub(super) node: Arc<dyn Backend>,
     pub(super) control: AccessControl,
+    without_users: WithoutUsers,
     caller: ArcSwap<Caller>,
     client_ip: Option<IpAddr>,
 }
@@ -86,10 +88,11 @@ impl GuardedBackend {
     pub(crate) fn new(
         node: Arc<dyn Backend>,
         control: AccessControl,
+        without_users: WithoutUsers,
         caller: Caller,
         client_ip: Option<IpAddr>,
     ) -> Self {
-        Self { node, control, caller: ArcSwap::from_pointee(caller), client_ip }
+        Self { node, control, without_users, caller: ArcSwap::from_pointee(caller), client_ip }
     }
 
     pub(crate) fn caller(&self) -> Arc<Caller> {
@@ -122,13 +125,40 @@ impl GuardedBackend {
 
     /// The users and their permissions, or `None` if permissions are not enforced.
     fn enforced_access(&self) -> Option<Arc<Access>> {
-        let view = self.node.is_restricted().then(|| self.node.view())?;
-        view.access.is_enforced().then(|| Arc::clone(&view.access))
+        let view = self.is_restricted().then(|| self.node.view())?;
+        (self.is_closed() || view.access.is_enforced()).then(|| Arc::clone(&view.access))
     }
 
-    /// Whether the cluster has users, and therefore enforces permissions.
+    /// Whether permissions are checked: the cluster has users, or the listener is closed without them.
     pub(crate) fn is_enforced(&self) -> bool {
-        self.node.is_restricted() && self.node.view().access.is_enforced()
+        self.is_closed() || self.node.is_restricted() && self.node.view().access.is_enforced()
+    }
+
+    /// Whether permissions or limits apply to any request.
+    #[inline]
+    pub(crate) fn is_restricted(&self) -> bool {
+        self.is_closed() || self.node.is_restricted()
+    }
+
+    const fn is_closed(&self) -> bool {
+        matches!(self.without_users, WithoutUsers::Closed)
+    }
+
+    /// Why no user can sign in, if that is so. It tells a refused client more than that its credentials are missing
+    /// or wrong.
+    pub(crate) fn missing_users(&self) -> Option<Denied> {
+        let view = self.node.view();
+        if !self.is_closed() || view.access.is_enforced() {
+            return None;
+        }
+        Some(if view.ring.is_some() { Denied::NoUsersYet } else { Denied::UsersUnknown })
+    }
+
+    fn explain(&self, denied: Denied) -> Denied {
+        match denied {
+            Denied::NotSignedIn(_) | Denied::NoUser => self.missing_users().unwrap_or(denied),
+            _ => denied,
+        }
     }
 
     fn audit_denial(
@@ -139,7 +169,7 @@ impl GuardedBackend {
         if let (Err(denied), Some(audit)) = (&result, self.control.audit()) {
             audit.log_denial(&self.caller.load(), self.client_ip, describe(), denied);
         }
-        result
+        result.map_err(|denied| self.explain(denied))
     }
 
     /// Checks a requirement that involves no key.
@@ -416,7 +446,9 @@ impl GuardedBackend {
             AdminRequest::Status | AdminRequest::Plan => {
                 self.require(Requirement::Cluster(Permission::Monitor))
             }
-            AdminRequest::Buckets | AdminRequest::EnableTypes => self.require(Requirement::User),
+            AdminRequest::Buckets | AdminRequest::EnableTypes | AdminRequest::RecordRestore => {
+                self.require(Requirement::User)
+            }
             AdminRequest::Bucket(bucket) => self.authorize_bucket(bucket),
             AdminRequest::DropBucket(bucket) => {
                 self.authorize(&[Permission::Admin, Permission::Delete], Resource::AllKeys(bucket))

@@ -28,7 +28,7 @@ fn change(is_new: bool) -> UserChange {
         revoked_secrets: Revocation::None,
         added_grants: Vec::new(),
         revoked_grants: Vec::new(),
-        limits: None,
+        limits: Vec::new(),
     }
 }
 

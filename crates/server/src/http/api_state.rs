@@ -77,8 +77,14 @@ impl ApiState {
         config: HttpConfig,
         body_timeout: Duration,
     ) -> SharedApi {
-        let client =
-            GuardedBackend::new(Arc::clone(&node), config.access.clone(), Caller::Operator, None);
+        let access = config.access.clone();
+        let client = GuardedBackend::new(
+            Arc::clone(&node),
+            access,
+            config.without_users,
+            Caller::Operator,
+            None,
+        );
         let common = Arc::new(CommonState {
             requests: RequestTracker::new(first_id(&*node)),
             unguarded: node,
@@ -181,7 +187,8 @@ impl ApiState {
     /// Creates the state for `caller`, connecting from the given address.
     pub(super) fn for_caller(&self, caller: Caller, from: Option<IpAddr>) -> SharedApi {
         let (node, access) = (Arc::clone(&self.unguarded), self.config.access.clone());
-        Self::from_parts(GuardedBackend::new(node, access, caller, from), Arc::clone(&self.common))
+        let client = GuardedBackend::new(node, access, self.config.without_users, caller, from);
+        Self::from_parts(client, Arc::clone(&self.common))
     }
 
     /// A database handle with this client's permissions and budget.

@@ -61,7 +61,7 @@ pub(super) fn check<B>(
     config: &HttpConfig,
     request: &Request<B>,
     class: RouteClass,
-    has_users: bool,
+    checks_permissions: bool,
     loopback_host: &LoopbackHost,
 ) -> Result<(), Problem> {
     if class == RouteClass::Probe {
@@ -78,8 +78,8 @@ pub(super) fn check<B>(
     if is_write {
         check_same_origin(request)?;
     }
-    // If users exist, their permissions apply instead of the token.
-    if class == RouteClass::Admin && !has_users {
+    // Even a listener that was opened to everybody keeps administration to those with the secret.
+    if class == RouteClass::Admin && !checks_permissions {
         let authorization = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes);
         return check_token(config, authorization);
     }

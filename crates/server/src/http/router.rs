@@ -207,8 +207,8 @@ impl Router {
         let class = rule.class[index];
         let needs = rule.needs[index];
         let anonymous = &self.anonymous;
-        let has_users = anonymous.backend.is_enforced();
-        guard::check(&anonymous.config, request, class, has_users, &client.loopback_host)?;
+        let is_enforced = anonymous.backend.is_enforced();
+        guard::check(&anonymous.config, request, class, is_enforced, &client.loopback_host)?;
         check_cluster(anonymous, request.headers())?;
         let arrival = arrival.with_deadline(deadline::parse(request.headers())?);
         // Skip authentication for probes, so that a stale token can't make a healthy node appear to have

@@ -21,17 +21,16 @@ pub(super) struct Peer {
     pub(super) is_encrypted: bool,
 }
 
-/// Authenticates a request and returns the API state for its caller. Without users, all callers are
-/// anonymous.
+/// Authenticates a request and returns the API state for its caller. Where permissions are not enforced, all
+/// callers are anonymous.
 pub(super) async fn authenticate(
     anonymous: &SharedApi,
     peer: Option<Peer>,
     path: &str,
     headers: &HeaderMap,
 ) -> Result<SharedApi, Problem> {
-    let view = anonymous.backend.view();
     let api = anonymous.for_caller(Caller::Anonymous, peer.and_then(|peer| peer.address));
-    if !view.access.is_enforced() {
+    if !api.backend.is_enforced() {
         return Ok(api);
     }
     if let Some(header) = headers.get(AUTHORIZATION) {
@@ -67,7 +66,10 @@ async fn check_credentials(api: &ApiState, header: &HeaderValue) -> Result<(), P
         let password = pair.get(colon + 1..).unwrap_or_default();
         api.backend.sign_in(Credentials::Password(&name, password)).await
     };
-    result.map_err(|_| bad_credentials("the user, the password or the token is wrong"))
+    result.map_err(|_| match api.backend.missing_users() {
+        Some(denied) => Problem::from(&denied),
+        None => bad_credentials("the user, the password or the token is wrong"),
+    })
 }
 
 pub(super) fn bad_credentials(detail: &str) -> Problem {

@@ -134,6 +134,9 @@ impl CallContext {
             Credentials::Password(name, secret)
         };
         if self.node.is_enforced() && self.node.sign_in(credentials).await.is_err() {
+            if let Some(denied) = self.node.missing_users() {
+                return Err(denial_error(&denied));
+            }
             let text = "the user, the password or the token is wrong".to_owned();
             return Err(CallError::Denied { reason: Denial::SignIn, text });
         }
@@ -221,7 +224,10 @@ fn call_error(error: Error) -> CallError {
 fn denial_error(denied: &Denied) -> CallError {
     let text = denied.to_string();
     let reason = match denied {
-        Denied::NotSignedIn(_) | Denied::NoUser | Denied::SignedOut(_) => Denial::SignIn,
+        Denied::NotSignedIn(_) | Denied::NoUser | Denied::NoUsersYet | Denied::SignedOut(_) => {
+            Denial::SignIn
+        }
+        Denied::UsersUnknown => return RequestError::NotMember.into(),
         // Not `Limit`: clients would retry, but only an operator can create this bucket.
         Denied::NoPermission { .. } | Denied::TooManyBuckets { .. } => Denial::NoPermission,
         Denied::RateLimited { .. } | Denied::Full { .. } | Denied::TooManyFeeds { .. } => {

@@ -135,7 +135,13 @@ async fn serve_connection(
     let access = api.config.access.clone();
     let (caller, client_ip) =
         (access.native_caller(), Some(client.remote_addr.ip().to_canonical()));
-    let node = GuardedBackend::new(Arc::clone(&api.backend), access, caller, client_ip);
+    let node = GuardedBackend::new(
+        Arc::clone(&api.backend),
+        access,
+        api.config.without_users,
+        caller,
+        client_ip,
+    );
     let connection = Connection {
         api,
         node: Arc::new(node),

@@ -483,7 +483,7 @@ impl<'a> Connection<'a> {
         self.reply(result).await
     }
 
-    /// Signs the client in if the command has a password or a token, and the cluster has users.
+    /// Signs the client in if the command has a password or a token, and permissions are enforced.
     async fn sign_in(
         &mut self,
         command: &Command,
@@ -508,7 +508,8 @@ impl<'a> Connection<'a> {
                 "max number of clients reached for this user: close idle connections",
             )));
         }
-        Ok(result.map_err(|_| Failure::wrong_password()))
+        Ok(result
+            .map_err(|_| node.missing_users().map_or_else(Failure::wrong_password, Failure::from)))
     }
 
     /// The database for the next command, taking a queued `SELECT` into account.

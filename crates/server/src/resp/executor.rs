@@ -115,7 +115,13 @@ impl Executor {
     pub(super) fn new(api: SharedApi, stream: &Socket) -> Self {
         let from = stream.tcp().peer_addr().ok().map(|address| address.ip().to_canonical());
         let access = api.config.access.clone();
-        let client = GuardedBackend::new(Arc::clone(&api.backend), access, Caller::Anonymous, from);
+        let client = GuardedBackend::new(
+            Arc::clone(&api.backend),
+            access,
+            api.config.without_users,
+            Caller::Anonymous,
+            from,
+        );
         let client = Arc::new(client);
         let input = Arc::clone(stream.input());
         let (placement, started, replied) = Default::default();

@@ -11,7 +11,7 @@ use axum::response::Response;
 use http::header::SET_COOKIE;
 use http::{HeaderValue, Method, StatusCode};
 use maud::html;
-use stator_core::access::Permission;
+use stator_core::access::{Denied, Permission};
 
 use super::form::{self, Form};
 use super::{format, layout, read_form};
@@ -126,7 +126,12 @@ fn page(api: &ApiState, next: Option<&str>, failed_user: Option<&str>) -> Respon
         @if failed_user.is_some() {
             p class="notice bad" role="alert" { "The user, the password or the token is wrong." }
         }
-        @if !api.backend.is_enforced() {
+        @if api.backend.missing_users() == Some(Denied::NoUsersYet) {
+            p class="notice" {
+                "This cluster has no users yet. Sign in with the admin token, or create a user with "
+                code { "stator user add me --grant 'all:*' --grant cluster" } "."
+            }
+        } @else if !api.backend.is_enforced() {
             p class="notice" { "This cluster has no users, so nobody has to sign in. " a href="/console" { "Go to the console" } }
         }
         form class="grid" action="/console/sign-in" method="post" {

@@ -32,7 +32,10 @@ pub(crate) fn auth_schemes() -> HeaderValue {
 impl From<&Denied> for Problem {
     fn from(denied: &Denied) -> Self {
         let kind = match denied {
-            Denied::NotSignedIn(_) | Denied::NoUser | Denied::SignedOut(_) => kind::NOT_SIGNED_IN,
+            Denied::NotSignedIn(_) | Denied::NoUser | Denied::NoUsersYet | Denied::SignedOut(_) => {
+                kind::NOT_SIGNED_IN
+            }
+            Denied::UsersUnknown => kind::NOT_MEMBER,
             Denied::NoPermission { .. } => kind::PERMISSION_DENIED,
             Denied::RateLimited { .. } => kind::RATE_LIMITED,
             Denied::Full { .. } => kind::BUCKET_FULL,
@@ -168,7 +171,7 @@ fn admin_kind(error: &AdminError) -> Kind {
         AdminError::Danger { .. } => kind::DATA_LOSS,
         AdminError::NothingStaged => kind::NOTHING_STAGED,
         AdminError::NothingToCancel => kind::NOTHING_TO_CANCEL,
-        AdminError::Plan(_) => kind::PLAN_IMPOSSIBLE,
+        AdminError::Plan(_) | AdminError::ZoneMissing { .. } => kind::PLAN_IMPOSSIBLE,
         AdminError::ChangeInProgress { .. } => kind::CHANGE_IN_PROGRESS,
         AdminError::MajorityAlive { .. } | AdminError::SecretMismatch { .. } => {
             kind::MAJORITY_REACHABLE

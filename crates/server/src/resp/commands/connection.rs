@@ -83,7 +83,9 @@ pub(super) fn acl(api: &ApiState, client: &mut Client, arguments: &[Bytes]) -> C
     let access = Arc::clone(&api.backend.view().access);
     let require_operator = || client.node.require(Requirement::Cluster(Permission::Cluster));
     match (&subcommand[..], &arguments[2..]) {
-        (b"WHOAMI", []) if access.is_enforced() => Ok(Reply::text(client.node.caller().name())),
+        (b"WHOAMI", []) if client.node.is_enforced() => {
+            Ok(Reply::text(client.node.caller().name()))
+        }
         (b"WHOAMI", []) => Ok(Reply::text("default")),
         (b"USERS", []) => {
             require_operator()?;
@@ -91,7 +93,7 @@ pub(super) fn acl(api: &ApiState, client: &mut Client, arguments: &[Bytes]) -> C
         }
         (b"LIST", []) => {
             require_operator()?;
-            if !access.is_enforced() {
+            if !client.node.is_enforced() {
                 return Ok(Reply::Array(vec![Reply::text("user default on nopass ~* &* +@all")]));
             }
             let line = |(name, user): (&UserName, &User)| {
@@ -138,6 +140,9 @@ pub(super) fn hello(api: &ApiState, client: &mut Client, arguments: &[Bytes]) ->
         };
     }
     if client.node.require(Requirement::User).is_err() {
+        if let Some(denied) = client.node.missing_users() {
+            return Err(denied.into());
+        }
         return Err(Failure::other(
             "NOAUTH",
             "HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH \
