@@ -6,6 +6,7 @@ mod availability;
 mod busy_keys;
 mod cancel;
 mod choices;
+mod cold_copies;
 mod cold_reads;
 mod collections;
 mod conversion;

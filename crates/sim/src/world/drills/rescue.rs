@@ -46,7 +46,12 @@ pub(super) fn write_alone(
     stored_row(drill, node, key)
 }
 
-fn rescue(drill: &mut Drill, node: usize, key: &ObjectKey, row: &RescuedRow) -> RescueOutcome {
+pub(super) fn rescue(
+    drill: &mut Drill,
+    node: usize,
+    key: &ObjectKey,
+    row: &RescuedRow,
+) -> RescueOutcome {
     let (key, row) = (key.clone(), row.clone());
     let result = drill.call(node, async move |db| {
         with_one_replica(db).rescue(&key, &row, DoubtfulPolicy::Skip).await
