@@ -1,5 +1,6 @@
 //! `stator serve`: configures, runs and shuts down a node.
 
+mod handover;
 mod reload;
 
 use std::net::SocketAddr;
@@ -22,6 +23,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use self::handover::Handover;
 use self::reload::Reloader;
 use crate::cli::ServeArgs;
 use crate::config::{
@@ -242,6 +244,7 @@ async fn serve(
         );
     }
     notify_ready();
+    let handover = Handover::start(&node, settings, secret, tls);
 
     let result = tokio::select! {
         signal = signals.next() => {
@@ -258,6 +261,7 @@ async fn serve(
     };
     let drain = async {
         node.announce_stop();
+        handover.stop().await;
         if matches!(result, Ok(StopReason::Signalled)) && !settings.shutdown_delay.is_zero() {
             let seconds = settings.shutdown_delay.as_secs_f64();
             tracing::info!("/readyz fails from now on; the ports close in {seconds} s");

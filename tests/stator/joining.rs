@@ -201,7 +201,7 @@ fn unnamed_nodes_get_unique_stable_names() {
 }
 
 #[test]
-fn rescue_recovers_data_from_removed_node() {
+fn removed_node_hands_over_the_writes_that_only_it_has() {
     let mut cluster = Cluster::three();
     put_all(&cluster.nodes[0], "before");
     // Write while the other nodes are down, so that only n3 has the object.
@@ -229,17 +229,17 @@ fn rescue_recovers_data_from_removed_node() {
     });
     let response = third.send(&Request::get("/v1/kv/ledger/before/1"));
     assert_eq!(response.status, 503, "a removed node serves no requests");
-    cluster.nodes[2].kill();
-    let (first, data) = (&cluster.nodes[0], cluster.nodes[2].data.clone());
-    let data = data.to_str().expect("a plain path");
-    for expected in ["restored: 1;", "restored: 0;"] {
-        let output = assert_success(&first.cli(&["cluster", "rescue", "--data", data]));
-        assert!(output.contains(expected), "{output}");
-    }
+    let first = &cluster.nodes[0];
+    wait_until("the handover has ended", || {
+        unready_reason(third).filter(|reason| reason.contains("has handed over all"))
+    });
     let response = first.send(&Request::get("/v1/kv/ledger/alone"));
     assert_eq!((response.status, &response.body[..]), (200, &b"n3 has it"[..]));
     assert_eq!(first.send(&Request::get("/v1/kv/ledger/before/0")).status, 404, "it stays deleted");
 
+    cluster.nodes[2].kill();
+    let first = &cluster.nodes[0];
+    let data = cluster.nodes[2].data.to_str().expect("a plain path");
     assert_success(&first.cli(&["delete", "ledger", "alone"]));
     assert_success(&first.cli(&["cluster", "rescue", "--data", data]));
     assert_eq!(
@@ -250,6 +250,46 @@ fn rescue_recovers_data_from_removed_node() {
 
     let refusal = stderr(&Cluster::shared().nodes[0].cli(&["cluster", "rescue", "--data", data]));
     assert!(refusal.contains("n3 was a member of another cluster"), "{refusal}");
+}
+
+#[test]
+fn status_names_what_a_removed_node_has_kept() {
+    let mut cluster = Cluster::with_founder_flags(3, &["--replicas", "1", "--partitions", "8"]);
+    for number in 0..30 {
+        let put = Request::put(format!("/v1/kv/strong.locks/{number}"), "held");
+        assert_eq!(cluster.nodes[0].send(&put).status, 204);
+    }
+    cluster.nodes[2].stop();
+    cluster.wait_down(0, "n3");
+    crate::rescue::remove_third_node(&cluster.nodes[0]);
+    cluster.nodes[2].start(&[]);
+    let status = wait_until("the status names n3", || {
+        let status = stdout(&cluster.nodes[0].cli(&["cluster", "status"]));
+        status.contains("The removed node n3 has handed over all but").then_some(status)
+    });
+    assert!(status.contains("strong.locks") && status.contains("cluster rescue"), "{status}");
+}
+
+#[test]
+fn cluster_that_is_founded_with_join_takes_no_data_before_its_first_commit() {
+    let mut cluster = Cluster::unstarted(2, &[]);
+    let [first, second] = [0, 1].map(|index| cluster.nodes[index].peer.clone());
+    cluster.nodes[1].start(&["--join", &first]);
+    cluster.nodes[0].start(&["--init", "--join", &second]);
+    let founder = &cluster.nodes[0];
+    wait_until("the cluster is founded", || {
+        unready_reason(founder).filter(|reason| reason.contains("first commit"))
+    });
+    let put = Request::put("/v1/kv/ledger/early", "one copy");
+    assert_eq!(founder.send(&put).status, 503);
+    let status = stdout(&founder.cli(&["cluster", "status"]));
+    assert!(status.contains("Failing") && status.contains("first commit"), "{status}");
+    wait_until("the join is staged", || {
+        version_to_commit(&stdout(&founder.cli(&["cluster", "plan"])))
+    });
+    commit(founder);
+    cluster.wait_ready();
+    assert_eq!(founder.send(&put).status, 204);
 }
 
 #[test]

@@ -39,7 +39,7 @@ fn mismatched_keys(redis: &mut Redis) -> Vec<(String, String)> {
     all_keys().filter_map(read).collect()
 }
 
-fn remove_third_node(first: &Node) {
+pub(crate) fn remove_third_node(first: &Node) {
     assert_success(&first.cli(&["cluster", "remove", "--dead", "n3"]));
     let version =
         version_to_commit(&assert_success(&first.cli(&["cluster", "plan"]))).expect("a plan");

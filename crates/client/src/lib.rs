@@ -94,7 +94,7 @@ pub use outcome::Outcome;
 pub use path::object_path;
 pub use problem::Problem;
 pub use replica::{EntryDocument, HintDocument, ReplicaDocument, StateDocument, VersionDocument};
-pub use rescue::{RescueRequest, RescueResponse, RescueSource};
+pub use rescue::{LeftoversDocument, RescueRequest, RescueResponse, RescueSource};
 pub use ring::{RingClient, RingOptions};
 pub use session::Session;
 pub use staleness::{

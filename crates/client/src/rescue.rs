@@ -55,6 +55,21 @@ pub struct RescueRequest {
     /// Merges nothing, and only checks whether the outcome would be [`RescueResponse::DeleteIgnored`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub check_delete: bool,
+    /// Set if the removed node sends the row by itself: the last ring of which it was a member. The row is refused if
+    /// the cluster has had a forced recovery or a restore since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub handover_from: Option<u64>,
+}
+
+/// What a removed node has kept after handing over its objects.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Leftovers))]
+#[non_exhaustive]
+pub struct LeftoversDocument {
+    /// The removed node's name.
+    pub node: String,
+    /// What is left and why, for an operator.
+    pub summary: String,
 }
 
 /// How a removed node's history relates to the cluster's.
@@ -110,6 +125,7 @@ impl RescueRequest {
             is_replaced: false,
             has_ignored_removal: false,
             check_delete: false,
+            handover_from: None,
         }
     }
 }
@@ -119,6 +135,22 @@ impl Client {
     pub async fn pause_collection(&self) -> Result<(), ClientError> {
         let path = "/v1/node/pause-collection".to_owned();
         self.fetch_ok(self.admin_call(Method::POST, path, &json!({}))?).await.map(drop)
+    }
+
+    /// Makes this node report a removed node's leftovers for a few minutes.
+    pub async fn report_leftovers(&self, leftovers: &LeftoversDocument) -> Result<(), ClientError> {
+        let path = "/v1/node/leftovers".to_owned();
+        self.fetch_ok(self.admin_call(Method::POST, path, &json!(leftovers))?).await.map(drop)
+    }
+
+    /// Announces a restore, after which the nodes that were removed before hand nothing over by themselves.
+    pub async fn record_restore(&self) -> Result<(), ClientError> {
+        let path = "/v1/backup/restore".to_owned();
+        match self.fetch_ok(self.admin_call(Method::POST, path, &json!({}))?).await {
+            // A node of 0.4.0 takes the path for a partition's, and its cluster has no handovers.
+            Err(ClientError::Problem(problem)) if matches!(problem.status, 403 | 405) => Ok(()),
+            result => result.map(drop),
+        }
     }
 
     /// Merges a row into the cluster. Idempotent.

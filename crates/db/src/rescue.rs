@@ -111,6 +111,8 @@ pub enum RescueConflict {
     MissedDrop,
     #[error("its database is strong: rescue it into a new cluster, and export it from there")]
     MadeStrong,
+    #[error("the cluster has had a forced recovery or a restore since the node's removal")]
+    NewHistory,
 }
 
 /// What to do with a row that the cluster may have deleted.

@@ -141,6 +141,11 @@ impl NodeHandle {
         ResponseFuture::submit(self, operation, timeout, origin)
     }
 
+    /// Replaces the reason with which a removed node fails its readiness checks.
+    pub fn explain_removal(&self, reason: String) {
+        self.shared.me.join_status.exclude(reason);
+    }
+
     /// Whether the cluster has users or limits.
     #[inline]
     pub fn is_restricted(&self) -> bool {
@@ -315,6 +320,12 @@ impl NodeHandle {
                         .to_owned()
                 },
             ));
+        }
+        if view.ring.as_ref().is_some_and(|ring| ring.awaits_members) {
+            return not_ready(
+                "the cluster takes no data before its first commit, since each write would have a single copy: start \
+                 the other nodes, and run `stator cluster plan` and `stator cluster commit`",
+            );
         }
         if !view.is_in_service(view.region) {
             return not_ready(

@@ -73,7 +73,7 @@ pub use handle::{NodeHandle, Readiness, ResponseFuture};
 pub use key_locks::KeyGuard;
 pub use log_limit::LogLimit;
 pub use node::Node;
-pub use offline::OfflineStore;
+pub use offline::{OfflineStore, OwnStore, knows_cluster};
 pub use pubsub::{PubSub, Subscribers};
 pub use request_tag::RequestTag;
 pub use restore::{RestoreOutcome, RestoreScope, declare_restore};

@@ -4,7 +4,7 @@ mod start;
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use crate::config::NodeConfig;
 use crate::error::StartError;
 use crate::handle::NodeHandle;
 use crate::identity::DataDir;
+use crate::offline::OwnStore;
 use crate::scrubber::Scrubber;
 use crate::shard::Shards;
 use crate::store_writer::WriteQueue;
@@ -51,6 +52,12 @@ impl Node {
     /// again. Native clients are refused before this call and after the receiver is dropped.
     pub fn clients(&self) -> Option<mpsc::Receiver<ClientConnection>> {
         self.handle.shared().me.clients.open()
+    }
+
+    /// The store, for the handover of a removed node.
+    pub fn own_store(&self) -> OwnStore {
+        let threads = self.threads.as_ref().expect("only stopping takes the threads");
+        OwnStore::new(threads.data_dir.identity(), Weak::clone(&self.handle.shared().store))
     }
 
     /// The address on which the node listens for peers and native clients.

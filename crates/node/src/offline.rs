@@ -1,9 +1,11 @@
-//! Opens a stopped node's data directory without modifying it, so that a rescue can read its rows.
+//! Reads a node's data directory without modifying it, so that a rescue can send its rows.
 
 use std::path::{Path, PathBuf};
+use std::sync::Weak;
 
 use stator_core::offline::OfflineRows;
-use stator_store::{DiskSettings, Gap, OpenedStore};
+use stator_core::protocol::store::{Store, StoreError};
+use stator_store::{DiskSettings, Gap, OpenedStore, file_system};
 
 use crate::error::StartError;
 use crate::identity::{DataDir, Identity};
@@ -45,4 +47,37 @@ impl OfflineStore {
     pub fn quarantined_stores(&self) -> Vec<PathBuf> {
         self.data_dir.quarantined_stores()
     }
+}
+
+/// The store of a running node that was removed, and so no longer writes objects.
+pub struct OwnStore {
+    identity_dir: PathBuf,
+    store: Weak<dyn Store>,
+}
+
+impl OwnStore {
+    pub(crate) const fn new(identity_dir: PathBuf, store: Weak<dyn Store>) -> Self {
+        Self { identity_dir, store }
+    }
+
+    /// Starts reading all rows.
+    pub fn rows(&self) -> Result<OfflineRows, StoreError> {
+        let unavailable = |reason: String| StoreError::Engine(reason);
+        let identity =
+            Identity::peek(&self.identity_dir).map_err(|error| unavailable(error.to_string()))?;
+        let store =
+            self.store.upgrade().ok_or_else(|| unavailable("the node has stopped".to_owned()))?;
+        let (_, facts) = identity.cluster.as_ref().expect("a removed node knows its cluster");
+        let ring =
+            facts.ring.clone().ok_or_else(|| unavailable("the node knows no ring".to_owned()))?;
+        OfflineRows::new(identity.node, ring, facts, store, readable_ranges)
+    }
+}
+
+/// Whether the node of this data directory has founded or joined a cluster. A damaged identity counts as one, since
+/// the start explains that better.
+pub fn knows_cluster(path: &Path) -> bool {
+    let directory = path.join("identity");
+    file_system::exists(&directory)
+        && Identity::peek(&directory).map_or(true, |identity| identity.cluster.is_some())
 }

@@ -183,6 +183,10 @@ impl Cluster for Http {
         self.client.record_backup().await
     }
 
+    async fn record_restore(&self) -> Reply<()> {
+        self.client.record_restore().await
+    }
+
     async fn pause_collection(&self) -> Reply<()> {
         self.client.pause_collection().await
     }

@@ -38,6 +38,7 @@ mod health;
 mod history;
 mod json;
 mod kv;
+mod leftovers;
 mod locate;
 mod metrics;
 mod ndjson;

@@ -6,6 +6,8 @@ use bytes::Bytes;
 use stator_client::{RescueRequest, RescueResponse, RescueSource};
 use stator_core::object::{ObjectKey, ObjectState};
 use stator_core::protocol::collect::CollectRound;
+use stator_core::ring::RingVersion;
+use stator_core::ring::view::View;
 use stator_core::time::WallTime;
 use stator_db::{Db, DoubtfulPolicy, Error, RescueConflict, RescueOutcome, RescuedRow, RowSource};
 
@@ -16,6 +18,7 @@ pub struct Request {
     /// Earlier releases send no source, and can't parse the newer responses.
     has_source: bool,
     check_delete: bool,
+    handover_from: Option<RingVersion>,
 }
 
 impl Request {
@@ -52,6 +55,7 @@ impl Request {
             policy,
             has_source: request.source.is_some(),
             check_delete: request.check_delete,
+            handover_from: request.handover_from.map(RingVersion),
         })
     }
 
@@ -63,7 +67,14 @@ impl Request {
     pub async fn execute(
         &self,
         db: &Db<'_>,
+        view: &View,
     ) -> Result<Result<RescueResponse, RescueConflict>, Error> {
+        if self.handover_from.is_some_and(|ring| view.has_new_history_since(ring)) {
+            return Ok(Err(RescueConflict::NewHistory));
+        }
+        if self.is_probe() {
+            return Ok(Ok(RescueResponse::Known));
+        }
         let outcome = if self.check_delete {
             db.check_delete(&self.key, &self.row.state).await?
         } else {

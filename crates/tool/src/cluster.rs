@@ -95,6 +95,7 @@ pub trait Cluster: Host {
     async fn raise_versions(&self, floor: u64) -> Reply<()>;
     async fn copy(&self, request: &CopyRequest) -> Reply<Copied>;
     async fn record_backup(&self) -> Reply<()>;
+    async fn record_restore(&self) -> Reply<()>;
     async fn pause_collection(&self) -> Reply<()>;
     async fn rescue(&self, request: &RescueRequest) -> Reply<RescueResponse>;
     /// The ids of an object's primaries.

@@ -1,5 +1,7 @@
 //! Sends a removed node's rows to a member, which decides about each (`Db::rescue`).
 
+pub mod handover;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,6 +13,7 @@ use stator_core::object::{BucketName, ObjectKey};
 use stator_core::offline::{OfflineObject, OfflineRows};
 use stator_core::protocol::collect::COLLECT_PAUSE;
 use stator_core::protocol::store::StoreError;
+use stator_core::ring::RingVersion;
 use stator_core::time::WallTime;
 use stator_core::types::Seen;
 use stator_db::has_value;
@@ -29,6 +32,7 @@ const CONCURRENCY: usize = 16;
 const MAX_BYTES_IN_FLIGHT: usize = 4 << 20;
 /// The maximum number of objects to name for each kind of outcome. The rest are only counted.
 const MAX_LISTED_OBJECTS: u64 = 20;
+const MAX_LISTED_BUCKETS: usize = 3;
 
 #[derive(Default, Serialize)]
 pub struct Totals {
@@ -50,6 +54,19 @@ pub struct Totals {
     /// Whether a part of the directory was not read, so that its objects are in none of the counts.
     #[serde(rename = "incomplete")]
     pub is_incomplete: bool,
+    /// The first buckets in which the cluster may still differ from the node.
+    #[serde(skip)]
+    pub differing_buckets: BTreeSet<BucketName>,
+}
+
+/// Who has started a rescue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mode {
+    Operator,
+    /// An operator who accepts that deleted data may return.
+    WithDoubtful,
+    /// The removed node itself, which was last a member of this ring. It changes no strong key.
+    Handover(RingVersion),
 }
 
 /// Something that the operator should know at once.
@@ -65,6 +82,8 @@ pub struct Rescued {
     pub totals: Totals,
     /// Whether new versions of strong keys exceed those of the node.
     pub versions: Result<(), Failure>,
+    /// Whether any row has failed for a reason that may pass.
+    pub has_failed_request: bool,
 }
 
 struct Rescue<'a> {
@@ -73,7 +92,7 @@ struct Rescue<'a> {
     owners: Owners,
     source: RescueSource,
     removals: Option<usize>,
-    with_doubtful: bool,
+    mode: Mode,
     /// How often each bucket was dropped.
     drops: Mutex<BTreeMap<BucketName, u64>>,
     heads_with_removals: BTreeSet<ObjectKey>,
@@ -105,6 +124,17 @@ pub async fn run(
         let text = "the store was waiting to be filled: if it replaced one that still exists, rescue that too";
         tell(Notice::Warning(text.to_owned()));
     }
+    let mode = if with_doubtful { Mode::WithDoubtful } else { Mode::Operator };
+    rescue(client, node_data, source, mode, tell).await
+}
+
+async fn rescue(
+    client: &Remote,
+    node_data: &mut OfflineRows,
+    source: RescueSource,
+    mode: Mode,
+    tell: &dyn Fn(Notice),
+) -> Result<Rescued, Failure> {
     for failure in pause_collection(client).await? {
         tell(Notice::Warning(format!(
             "{failure}. A collection round there may make the remaining objects doubtful"
@@ -118,7 +148,7 @@ pub async fn run(
         owners: Owners::discover(client).await?,
         source,
         removals: node_data.removals(),
-        with_doubtful,
+        mode,
         drops: Mutex::default(),
         heads_with_removals: BTreeSet::new(),
         has_missed_rows: false,
@@ -184,7 +214,8 @@ async fn send_rows(
     mut rescue: Rescue<'_>,
     node_data: &mut OfflineRows,
 ) -> Result<Rescued, Failure> {
-    let Rescue { with_doubtful, tell, .. } = rescue;
+    let tell = rescue.tell;
+    let with_doubtful = rescue.mode == Mode::WithDoubtful;
     let (mut totals, mut max_version) = (Totals::default(), None);
     rescue.heads_with_removals = rescue.send_removals(node_data, &mut totals).await?;
     let applied_removals = totals.put_back;
@@ -217,11 +248,13 @@ async fn send_rows(
     totals.known = totals.known.saturating_sub(applied_removals);
     totals.unreadable = node_data.unreadable;
     // This counts as a collection round, so it waits until no row needs another attempt.
-    if !with_doubtful && !rescue.has_failed_request.load(Relaxed) {
+    let has_failed_request = rescue.has_failed_request.load(Relaxed);
+    if !with_doubtful && !has_failed_request {
         raise_result = rescue.raise_versions(max_version).await;
     }
     let advice = "start all members, and run the command again";
-    Ok(Rescued { totals, versions: raise_result.map_err(|failure| failure.with_advice(advice)) })
+    let versions = raise_result.map_err(|failure| failure.with_advice(advice));
+    Ok(Rescued { totals, versions, has_failed_request })
 }
 
 fn read_error(error: StoreError) -> Failure {
@@ -276,7 +309,7 @@ impl Rescue<'_> {
             return self.send(object).await.ok();
         }
         // The outcome would only make the head doubtful.
-        if self.with_doubtful {
+        if self.mode == Mode::WithDoubtful {
             return Some(RescueResponse::Known);
         }
         let state = object.state.clone().ok()?;
@@ -308,24 +341,28 @@ impl Rescue<'_> {
             self.bytes_in_flight.acquire_many(bytes.min(MAX_BYTES_IN_FLIGHT) as u32).await;
         let row = Seen { round: *round, generation: None, state: state.clone() };
         let mut request = RescueRequest::new(key, &row);
-        request.with_doubtful = self.with_doubtful;
+        request.with_doubtful = self.mode == Mode::WithDoubtful;
         request.source = Some(self.source);
         request.removals = self.removals;
-        request.fence = *fence;
+        match self.mode {
+            // Without its fence and the cluster's round, a strong key is only compared.
+            Mode::Handover(ring) => request.handover_from = Some(ring.0),
+            Mode::Operator | Mode::WithDoubtful => request.fence = *fence,
+        }
         request.is_empty = object.is_empty;
         request.is_replaced = object.is_replaced;
         request.has_ignored_removal =
             self.has_missed_rows || self.heads_with_removals.contains(key);
         request.head_expires_at =
             head.as_ref().and_then(|head| head.expires_at).map(WallTime::as_millis);
-        if key.bucket().is_strong() && !self.with_doubtful && has_value(key, state, None) {
+        if key.bucket().is_strong() && self.mode == Mode::Operator && has_value(key, state, None) {
             let name = ObjectName { bucket: key.bucket().as_bytes(), key: key.key().as_bytes() };
             let copies =
                 self.owners.copies(name).await.map_err(|error| self.fail_request(error))?;
             request.cluster_round = copies.iter().map(|copy| copy.round).max();
         }
         match self.client.retry(|| self.client.rescue(&request)).await {
-            Ok(RescueResponse::MayBeCounted) if self.with_doubtful => {
+            Ok(RescueResponse::MayBeCounted) if self.mode == Mode::WithDoubtful => {
                 Err("the cluster's counter may already include its increments: check it by hand"
                     .to_owned())
             }
@@ -386,6 +423,11 @@ impl Totals {
             Err(reason) => (&mut self.failed, "failed", reason.as_str()),
         };
         *count += 1;
+        if result != &Ok(RescueResponse::Superseded)
+            && self.differing_buckets.len() < MAX_LISTED_BUCKETS
+        {
+            self.differing_buckets.insert(key.bucket().clone());
+        }
         if *count <= MAX_LISTED_OBJECTS {
             tell(Notice::Row(format!("{label}: {}: {reason}", display_name(key))));
         }

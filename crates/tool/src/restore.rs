@@ -213,6 +213,10 @@ pub async fn run<P: Progress>(
     failures: &mut Vec<(String, String)>,
     progress: impl FnOnce(u64) -> P,
 ) -> Result<Option<&'static str>, Failure> {
+    if restore.dry_run.is_none() {
+        let cluster = restore.writer.cluster();
+        cluster.retry(|| cluster.record_restore()).await?;
+    }
     totals.contained = restore.deletes.then(BackupKeys::default);
     restore_objects(archive, backup, selectors, restore, totals, failures, progress).await?;
     // Keys in a damaged pack, or under a misspelt prefix, would be mistaken for keys created after the backup.

@@ -1,6 +1,6 @@
 //! Finds machine faults that need an operator's attention: a wrong or unmeasured clock, or a stalled or low disk.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -28,6 +28,10 @@ pub(super) enum MachineFault {
     },
     ChangeNeedsSpace {
         node: String,
+    },
+    Leftovers {
+        node: String,
+        summary: String,
     },
 }
 
@@ -61,6 +65,7 @@ impl MachineFault {
             Self::ChangeNeedsSpace { node } => format!(
                 "The change waits for {node}, which needs space for the writes that it has missed: if there is no progress, free some, or move its data directory to a larger disk"
             ),
+            Self::Leftovers { node, summary } => format!("The removed node {node} {summary}"),
             Self::DiskStalled { node } => {
                 format!(
                     "The disk of {node} does not answer, so {node} is not ready: check the disk"
@@ -85,7 +90,21 @@ fn faults_in(reports: &[&NodeReport], members: &[MemberDocument]) -> Vec<Machine
         let is_down = member(node).is_some_and(MemberDocument::is_down);
         MachineFault::LaggingClock { node: node.clone(), is_down }
     });
-    reports.iter().copied().flat_map(MachineFault::from_report).chain(lagging).collect()
+    let leftovers: BTreeMap<&String, &String> =
+        (reports.iter().flat_map(|report| &report.leftovers))
+            .map(|leftovers| (&leftovers.node, &leftovers.summary))
+            .collect();
+    let leftovers = (leftovers.into_iter()).map(|(node, summary)| MachineFault::Leftovers {
+        node: node.clone(),
+        summary: summary.clone(),
+    });
+    reports
+        .iter()
+        .copied()
+        .flat_map(MachineFault::from_report)
+        .chain(lagging)
+        .chain(leftovers)
+        .collect()
 }
 
 pub(super) fn faults(reports: &Survey<NodeReport>, is_cancelled: bool) -> Vec<MachineFault> {

@@ -33,7 +33,7 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
         Notice::Warning(text) => anstream::eprintln!("warning: {text}"),
         Notice::Row(text) => anstream::eprintln!("{text}"),
     };
-    let Rescued { mut totals, versions } =
+    let Rescued { mut totals, versions, .. } =
         rescue::run(&cluster, &node_data.name, &mut node_data.rows, with_doubtful, &tell).await?;
     for text in unread_data(&node_data) {
         tell(Notice::Warning(text));

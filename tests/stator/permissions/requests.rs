@@ -124,6 +124,8 @@ pub(super) fn http_cases() -> Vec<Case> {
     let invalid = ("?no=1", "{}");
     cases.push(route("PUT", "/v1/backup", invalid));
     cases.push(route("POST", "/v1/backup/complete", invalid));
+    cases.push(route("POST", "/v1/backup/restore", invalid));
+    cases.push(route("POST", "/v1/node/leftovers", invalid));
     cases.push(route("POST", "/v1/node/acknowledge-loss", invalid));
     cases.push(route("POST", "/v1/node/pause-collection", invalid));
     cases.push(route("GET", "/v1/backup/{partition}", empty));

@@ -64,8 +64,8 @@ impl JoinStatus {
             MembershipObservation::Removed => {
                 "this node was removed from the ring. If it is still \
                 handing over its data, keep it running until `stator cluster status` reports that \
-                the ring is settled, then stop it. If it was removed while it was down, `stator \
-                cluster rescue --data DIR` copies data that only it has back to the cluster. To \
+                the ring is settled, then stop it. If it was removed as dead, it now sends the cluster \
+                the writes that only it has; `stator cluster rescue --data DIR` does the rest. To \
                 join again, start it with an empty data directory"
                     .to_owned()
             }
@@ -75,6 +75,10 @@ impl JoinStatus {
             }
             _ => return,
         };
+        self.exclude(reason);
+    }
+
+    pub(crate) fn exclude(&self, reason: String) {
         tracing::warn!("{reason}");
         *self.exclusion_reason.lock() = Some(reason);
     }

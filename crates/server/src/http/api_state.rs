@@ -20,6 +20,7 @@ use crate::clock;
 use crate::http::HttpConfig;
 use crate::http::console_state::ConsoleState;
 use crate::http::history::History;
+use crate::http::leftovers::Leftovers;
 use crate::http::problem::{Problem, kind};
 use crate::http::query::DbOptions;
 use crate::http::requests::RequestTracker;
@@ -66,6 +67,8 @@ pub(super) struct CommonState {
     pub(super) usage: Mutex<Option<Arc<UsageSnapshot>>>,
     /// State shared by the console's pages.
     pub(super) console: ConsoleState,
+    /// What removed nodes have reported to this one.
+    pub(super) leftovers: Leftovers,
     /// Runs the routes that don't target a single object, so that they can't block a shard.
     pub(super) runtime: Handle,
 }
@@ -92,6 +95,7 @@ impl ApiState {
             history: History::default(),
             staleness: Mutex::default(),
             usage: Mutex::default(),
+            leftovers: Leftovers::default(),
             console: ConsoleState::new(config.tls.clone()),
             config,
             runtime: Handle::current(),

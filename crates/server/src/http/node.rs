@@ -67,6 +67,7 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
         data_format: report.data_format.unwrap_or_default(),
         newest_data_format: DataFormat::CURRENT.0,
         last_backup_unix_ms: report.last_backup_unix_ms,
+        leftovers: report.leftovers,
         partitions: (detail == Detail::Partitions).then(|| replicas.collect()),
     };
     Ok(json::response(StatusCode::OK, &document))
@@ -118,7 +119,9 @@ async fn report_of(api: &ApiState, shards: &NodeStatus, detail: Detail) -> NodeR
         Ok(AdminResponse::Status(cluster)) => cluster.members,
         _ => Vec::new(),
     };
-    stator_status::node::report(machine, &view, shards, &members, detail)
+    let mut report = stator_status::node::report(machine, &view, shards, &members, detail);
+    report.leftovers = api.leftovers.current();
+    report
 }
 
 /// Fetches each member's report, in member order.
@@ -186,6 +189,10 @@ pub(super) struct Document {
     newest_data_format: u8,
     /// When the last complete backup ended; null if the node knows of none.
     last_backup_unix_ms: Option<u64>,
+    /// What running nodes that were removed have reported to this one; missing if there is nothing.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(feature = "schema", schema(required = false))]
+    leftovers: Vec<stator_client::LeftoversDocument>,
     /// Each replica; missing with `partitions=no`.
     #[serde(skip_serializing_if = "Option::is_none")]
     partitions: Option<Vec<PartitionDetail>>,

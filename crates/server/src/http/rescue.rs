@@ -4,8 +4,9 @@ use axum::extract::Request;
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use http::{Method, StatusCode};
-use stator_client::{RescueRequest, RescueResponse};
+use stator_client::RescueRequest;
 use stator_core::access::Permission;
+use stator_core::membership::admin::AdminRequest;
 use stator_core::protocol::query::Query;
 use stator_core::time::Deadline;
 use stator_db::MAX_REQUEST_BYTES;
@@ -14,7 +15,7 @@ use stator_status::rescue;
 use crate::http::api_state::SharedApi;
 use crate::http::path::Target;
 use crate::http::problem::{HandlerResult, Problem, kind};
-use crate::http::query::{DbOptions, QueryParams};
+use crate::http::query::{ADMIN_TIMEOUT, DbOptions, QueryParams};
 use crate::http::{body, json};
 
 /// Memory reserved per request byte: entries expand when decoded, and both the merge and the write make
@@ -40,18 +41,26 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
         let detail = format!("the body is not a row from `stator cluster rescue`: {cause}");
         Problem::new(kind::BODY_MALFORMED, detail)
     })?;
-    if row.is_probe() {
-        return Ok(json::response(StatusCode::OK, &RescueResponse::Known));
-    }
-    // A merge alone would need only `read`. A dropped row needs nothing, since it isn't merged.
-    if !api.backend.view().lifecycles.is_dropped(&row.key) {
+    let view = api.backend.view();
+    // A merge alone would need only `read`. A probe or a dropped row needs nothing, since it isn't merged.
+    if !row.is_probe() && !view.lifecycles.is_dropped(&row.key) {
         api.authorize(&[Permission::Read, Permission::Write], &row.key)?;
     }
     let db = api.db(DbOptions { timeout: Some(Deadline::MAX_TIMEOUT), ..DbOptions::default() });
-    let response = row.execute(&db).await.map_err(Problem::from_write)?;
+    let response = row.execute(&db, &view).await.map_err(Problem::from_write)?;
     let response =
         response.map_err(|conflict| Problem::new(kind::RESCUE_CONFLICT, conflict.to_string()))?;
     Ok(json::response(StatusCode::OK, &response))
+}
+
+/// `POST /v1/backup/restore`.
+pub(super) async fn record_restore(api: SharedApi, request: Request) -> HandlerResult {
+    if request.method() != Method::POST {
+        return Err(Problem::method_not_allowed(request.method(), "POST"));
+    }
+    QueryParams::parse(Target::from_request(&request).query, &[])?;
+    api.administer(AdminRequest::RecordRestore, ADMIN_TIMEOUT).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// `POST /v1/node/pause-collection`.

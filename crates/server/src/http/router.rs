@@ -21,8 +21,9 @@ use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::request_headers::RareHeaders;
 use crate::http::sign_in::Peer;
 use crate::http::{
-    backup, batch, body, bucket, changes, cluster, console, deadline, health, kv, locate, metrics,
-    ndjson, node, openapi, replica, rescue, sign_in, staleness, stored, top, users,
+    backup, batch, body, bucket, changes, cluster, console, deadline, health, kv, leftovers,
+    locate, metrics, ndjson, node, openapi, replica, rescue, sign_in, staleness, stored, top,
+    users,
 };
 use crate::input::Arrival;
 use crate::memory::{ResponseMemory, Workspace};
@@ -66,6 +67,7 @@ fn routes() -> Vec<(&'static [&'static str], AccessRule, Handler)> {
         (&["/v1/users/{name}"], CLUSTER, offloaded(users::handle_user)),
         (&["/v1/backup"], BACKUP_OR_RESTORE, offloaded(backup::settings)),
         (&["/v1/backup/complete"], BACKUP, offloaded(backup::complete)),
+        (&["/v1/backup/restore"], SIGNED_IN, offloaded(rescue::record_restore)),
         (&["/v1/backup/{partition}"], BACKUP, offloaded(backup::replica)),
         (&["/v1/cluster"], MONITOR, offloaded(cluster::status)),
         (&["/v1/cluster/stage"], CLUSTER, offloaded(cluster::stage)),
@@ -81,6 +83,7 @@ fn routes() -> Vec<(&'static [&'static str], AccessRule, Handler)> {
         (&["/v1/node"], MONITOR, offloaded(node::handle)),
         (&["/v1/node/acknowledge-loss"], CLUSTER, offloaded(node::acknowledge_loss)),
         (&["/v1/node/pause-collection"], CLUSTER, offloaded(rescue::pause_collection)),
+        (&["/v1/node/leftovers"], CLUSTER, offloaded(leftovers::handle)),
         (&["/v1/node/history"], MONITOR, offloaded(node::history::handle)),
         (&["/v1/node/stored"], SIGNED_IN, offloaded(stored::part)),
         (&["/v1/replica/", "/v1/replica/{*name}"], SIGNED_IN, offloaded(replica::handle)),

@@ -16,6 +16,7 @@ mod expiry;
 mod failing_node;
 mod full_disk;
 mod guarantees;
+mod handover;
 mod interruptions;
 mod large_store;
 mod last_copy;

@@ -61,6 +61,7 @@ fn path_items() -> PathItems {
         node::node(),
         node::acknowledge_loss(),
         node::pause_collection(),
+        node::leftovers(),
         node::history(),
         stored::part(),
         objects::replica(),

@@ -21,12 +21,12 @@ use crate::world::tools::desk::Silent;
 
 const SOURCE: &str = "redis.0";
 
-struct Saved {
+pub(super) struct Saved {
     archive: Arc<dyn Archive>,
     backup: Backup,
 }
 
-fn back_up(drill: &mut Drill) -> Saved {
+pub(super) fn back_up(drill: &mut Drill) -> Saved {
     let archive = drill.world.empty_archive();
     let backup = start_backup(drill, &archive);
     let backup = finish(drill, &backup).expect("the cluster is healthy");
@@ -36,6 +36,12 @@ fn back_up(drill: &mut Drill) -> Saved {
 /// Its output is the number of objects that have failed.
 fn start_restore(drill: &mut Drill, saved: &Saved, bucket: &'static str) -> Running<u64> {
     let restore = plain_restore(drill, bucket);
+    start(drill, saved, restore)
+}
+
+pub(super) fn start_restore_at(drill: &mut Drill, node: usize, saved: &Saved) -> Running<u64> {
+    let writer = Writer::new(drill.world.remote(node));
+    let restore = Restore { writer, ..plain_restore(drill, SOURCE) };
     start(drill, saved, restore)
 }
 

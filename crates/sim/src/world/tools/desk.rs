@@ -15,6 +15,7 @@ use crate::rng::Chance;
 use crate::world::World;
 
 pub(in crate::world) use super::episodes::Silent;
+pub(in crate::world) use super::storage::Remains;
 
 impl World {
     fn reliable_process(&mut self) -> Arc<Process> {

@@ -409,7 +409,8 @@ impl Episode {
         self.expect("a copy into a bucket in use", &target.bucket, bounds).await
     }
 
-    /// A rescue brings back the values that only a removed node has, but none that were deleted since.
+    /// A rescue brings back the values that only a removed node has, but none that were deleted since. The node may
+    /// have handed some over before.
     async fn rescue(&self) -> Option<()> {
         let has_one_copy = self.terminal.rng().roll(Chance::percent(60));
         let consistency = if has_one_copy { Consistency::Sloppy } else { self.any_consistency() };
@@ -423,6 +424,13 @@ impl Episode {
             world.rings_in_use().all(|ring| !ring.members.contains_key(&node))
         })
         .await;
+        if self.terminal.rng().roll(Chance::percent(50)) {
+            let open = || Ok(remains.rows());
+            let tool = async |connection| {
+                rescue::handover::run(&Remote::new(connection), "lost", &open, &|_| ()).await
+            };
+            self.until_success(Some(&application.bucket), &tool).await?;
+        }
         let tool = async |connection| {
             let mut rows = remains.rows();
             let rescued =

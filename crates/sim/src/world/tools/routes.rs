@@ -18,7 +18,7 @@ use stator_client::{
     ObjectName, Outcome, RepairsDocument, ReplicaDocument, RescueRequest, RescueResponse, Since,
     StoredObject, StoredValue, Tokens,
 };
-use stator_core::bucket::{BucketProperties, MutableProperties, PropertyGroup};
+use stator_core::bucket::{BucketProperties, MutableProperties, Property};
 use stator_core::feed::{FeedError, FeedEvent, FeedSpec, FeedStart, Position, Reader};
 use stator_core::membership::admin::{AdminRequest, AdminResponse, ClusterStatus};
 use stator_core::object::{BucketName, ConflictRule};
@@ -104,16 +104,13 @@ impl Connection {
         conflicts: Option<ConflictRule>,
         mode: Option<QuorumMode>,
     ) -> Reply<()> {
-        // The default quorums don't overlap once the cluster has more than three replicas.
-        let level = (mode == Some(QuorumMode::Strict)).then_some(Level::Quorum);
-        let quorum = QuorumSettings { mode, r: level, w: level, ..QuorumSettings::default() };
-        let groups = [PropertyGroup::Mode, PropertyGroup::Reads, PropertyGroup::Writes];
+        let quorum = QuorumSettings { mode, ..QuorumSettings::default() };
         let request = AdminRequest::SetBucket {
             bucket,
             n,
             conflicts,
             mutable: MutableProperties { quorum, ..MutableProperties::default() },
-            groups: mode.iter().flat_map(|_| groups).collect(),
+            changed: mode.iter().map(|_| Property::Mode).collect(),
         };
         self.request(|server| async move { server.admin(request).await.map(drop) }).await
     }
@@ -413,6 +410,13 @@ impl Cluster for Connection {
         self.view().await.map(drop)
     }
 
+    async fn record_restore(&self) -> Reply<()> {
+        self.request(
+            |server| async move { server.admin(AdminRequest::RecordRestore).await.map(drop) },
+        )
+        .await
+    }
+
     async fn pause_collection(&self) -> Reply<()> {
         self.query_all_shards(Query::PauseCollection).await
     }
@@ -423,8 +427,9 @@ impl Cluster for Connection {
             return Ok(RescueResponse::Known);
         }
         let key = row.key.head();
-        let response =
-            self.write(key, |node, _| async move { row.execute(&node.db()).await }).await?;
+        let response = self
+            .write(key, |node, _| async move { row.execute(&node.db(), &node.view()).await })
+            .await?;
         response.map_err(|conflict| problem(409, conflict.to_string(), Outcome::Refused))
     }
 

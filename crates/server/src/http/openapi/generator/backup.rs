@@ -51,7 +51,19 @@ pub(super) fn settings() -> PathItems {
     .operation_id(Some("recordBackup"))
     .response("204", ResponseBuilder::new().description("It is recorded."));
     let complete = with_problems(complete, Intent::Write, &[&[kind::INTERNAL], PARAMS]);
-    vec![("/v1/backup", item), ("/v1/backup/complete", PathItem::new(HttpMethod::Post, complete))]
+    let restore = operation(
+        "backup",
+        "Announces a restore.",
+        "For `stator restore`. Nodes that were removed before it no longer hand over their objects by themselves.",
+    )
+    .operation_id(Some("recordRestore"))
+    .response("204", ResponseBuilder::new().description("It is recorded."));
+    let restore = with_problems(restore, Intent::Write, &[&[kind::NOT_MEMBER], PARAMS]);
+    vec![
+        ("/v1/backup", item),
+        ("/v1/backup/complete", PathItem::new(HttpMethod::Post, complete)),
+        ("/v1/backup/restore", PathItem::new(HttpMethod::Post, restore)),
+    ]
 }
 
 /// `/v1/backup/{partition}`.

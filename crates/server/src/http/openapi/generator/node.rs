@@ -62,6 +62,21 @@ pub(super) fn pause_collection() -> PathItems {
     vec![("/v1/node/pause-collection", PathItem::new(HttpMethod::Post, write))]
 }
 
+/// `POST /v1/node/leftovers`.
+pub(super) fn leftovers() -> PathItems {
+    let example = json!({ "node": "n4", "summary": "2 objects of carts are left" });
+    let write = operation(
+        "node",
+        "Makes this node report for a minute what a removed node has kept.",
+        "For a removed node, which repeats it while it runs.",
+    )
+    .operation_id(Some("reportLeftovers"))
+    .request_body(Some(parts::body("What is left.", "Leftovers", example)))
+    .response("204", ResponseBuilder::new().description("It is recorded."));
+    let write = with_problems(write, Intent::Write, &[PARAMS, BODY, ADMINISTRATION]);
+    vec![("/v1/node/leftovers", PathItem::new(HttpMethod::Post, write))]
+}
+
 /// `POST /v1/node/acknowledge-loss`.
 pub(super) fn acknowledge_loss() -> PathItems {
     let example = json!({ "name": "n1", "id": "0123456789abcdef", "partitions": [7] });
