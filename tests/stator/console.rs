@@ -1,35 +1,26 @@
 //! Tests the console in a real browser, on a five-node cluster with one node killed. Covers every page, live
 //! updates, keyboard use, and the light, dark and phone layouts. Any browser error fails the test.
 //!
-//! Skipped with a notice if Chromium isn't installed. `STATOR_SCREENSHOTS=DIR` saves screenshots of each
-//! page.
+//! Skipped with a notice if Chromium isn't installed, unless `CI=true`. `STATOR_SCREENSHOTS=DIR` saves
+//! screenshots of each page.
 
 mod browser;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Stdio};
 
 use self::browser::{Browser, VIEWPORTS};
 use crate::harness::{Cluster, Node, PARTITIONS, Request, wait_until};
 
+/// The default number of replicas.
+const REPLICAS: usize = 3;
 const CART_QUERY: &str = "bucket=carts&key=alice";
 
 #[test]
 fn pages_render_with_one_node_down() {
-    let program = match Browser::find() {
-        Ok(program) => program,
-        Err(reason) => {
-            eprintln!("skipped: the console is not tested in a browser, since {reason}");
-            return;
-        }
-    };
-    tour(&program);
-}
-
-fn tour(program: &Path) {
+    let Some(browser) = Browser::start() else { return };
     let mut cluster = Cluster::new(5);
-    let mut console =
-        Console { browser: Browser::start(program), host: cluster.nodes[0].http.clone() };
+    let mut console = Console { browser, host: cluster.nodes[0].http.clone() };
     let load = Load::start(&cluster.nodes[0]);
 
     let victim = create_siblings(&cluster);
@@ -142,21 +133,18 @@ impl Console {
     fn check_live_ring(&mut self, cluster: &mut Cluster, victim: usize) {
         self.open("/ring");
         self.browser.wait_for_text("5 nodes");
-        assert_eq!(
-            self.browser.eval_int("document.querySelectorAll('.wheel a').length"),
-            i64::try_from(PARTITIONS).expect("it is small")
-        );
-        assert_eq!(self.browser.eval_int("document.querySelectorAll('.band').length"), 768);
+        assert_eq!(self.browser.count(".wheel a"), PARTITIONS);
+        assert_eq!(self.browser.count(".band"), PARTITIONS * REPLICAS);
         self.browser.wait_until(
             "the stream is open",
             "document.querySelector('#live').innerText === 'live'",
         );
         cluster.nodes[victim].kill();
         self.browser.wait_for_text("5 nodes, 1 down");
-        self.browser.wait_until(
-            "its bands are pale",
-            "document.querySelectorAll('.band.down').length > 100",
-        );
+        // The ring is balanced to within one replica.
+        let share = PARTITIONS * REPLICAS / cluster.nodes.len();
+        let pale_bands = self.browser.count(".band.down");
+        assert!((share..=share + 1).contains(&pale_bands), "{pale_bands} bands are pale");
         self.check_layout("ring");
     }
 
@@ -192,14 +180,12 @@ impl Console {
         self.browser.press_and_follow("Enter");
         self.browser.wait_for_text("Partition 9 ");
         self.browser.wait_for_text("Fallbacks, in order: ");
-        assert_eq!(
-            self.browser.eval_int("document.querySelectorAll('#partition tbody tr').length"),
-            3
-        );
+        assert_eq!(self.browser.count("#partition tbody tr"), REPLICAS);
         self.check_layout("partition");
         // Clicking on the ring opens another partition.
-        self.browser.follow("document.querySelectorAll('.wheel a')[200].dispatchEvent(new MouseEvent('click', { bubbles: true, cancelable: true, view: window }))");
-        self.browser.wait_for_text("Partition 200 ");
+        let last = PARTITIONS - 1;
+        self.browser.follow(&format!("document.querySelectorAll('.wheel a')[{last}].dispatchEvent(new MouseEvent('click', {{ bubbles: true, cancelable: true, view: window }}))"));
+        self.browser.wait_for_text(&format!("Partition {last} "));
     }
 
     fn check_nodes(&mut self, dead: &str) {

@@ -43,6 +43,22 @@ impl Drop for StopGuard<'_> {
     }
 }
 
+/// Finds one of `names` on the `PATH`, for a check that needs more than a Rust toolchain. If there is none, the
+/// caller skips the check. With `CI=true` the test fails instead, so that a skipped check can't break unnoticed.
+pub(crate) fn optional_program(names: &[&str]) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let program = std::env::split_paths(&path)
+        .flat_map(|dir| names.iter().map(move |name| dir.join(name)))
+        .find(|candidate| candidate.is_file());
+    if program.is_none() {
+        let names = names.join(" or ");
+        let is_ci = std::env::var_os("CI").is_some_and(|value| value == "true");
+        assert!(!is_ci, "with CI=true no test may be skipped: install {names}");
+        eprintln!("skipped: {names} is not installed");
+    }
+    program
+}
+
 /// Gives a command on one object the longest timeout, unless it sets its own. By default, the command gives up
 /// after five seconds, which two stalls in a row exceed.
 fn extend_timeout(command: &mut Command) {

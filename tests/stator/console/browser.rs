@@ -16,7 +16,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::TEST_TIMEOUT;
+use crate::harness::{TEST_TIMEOUT, optional_program};
 
 /// How long the browser may take to respond to a command.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -50,34 +50,29 @@ pub(super) struct Browser {
 }
 
 impl Browser {
-    /// Locates Chromium through `STATOR_CHROMIUM` or `PATH`.
-    pub(super) fn find() -> Result<PathBuf, String> {
-        if let Some(program) = std::env::var_os("STATOR_CHROMIUM") {
-            return Ok(program.into());
-        }
-        let path = std::env::var_os("PATH").unwrap_or_default();
+    /// Starts the Chromium in `STATOR_CHROMIUM` or on the `PATH`. Returns `None` if there is none.
+    pub(super) fn start() -> Option<Self> {
+        let configured = std::env::var_os("STATOR_CHROMIUM").map(PathBuf::from);
         let names = ["chromium", "chromium-browser", "google-chrome"];
-        let mut candidates = std::env::split_paths(&path)
-            .flat_map(|dir| names.iter().map(move |name| dir.join(name)));
-        candidates.find(|candidate| candidate.is_file()).ok_or_else(|| {
-            format!("none of {} is on the path, and STATOR_CHROMIUM is not set", names.join(", "))
-        })
+        configured.or_else(|| optional_program(&names)).map(|program| Self::spawn(&program))
     }
 
-    pub(super) fn start(program: &Path) -> Self {
+    fn spawn(program: &Path) -> Self {
         let profile = tempfile::tempdir().expect("a temporary directory");
         let mut command = Command::new("sh");
         // The protocol uses file descriptors 3 and 4. A shell can set these up without `unsafe` code.
         command
             .args(["-c", "exec \"$0\" \"$@\" 3<&0 4>&1 </dev/null >/dev/null 2>&1"])
             .arg(program);
-        command.args([
-            "--headless=new",
-            "--remote-debugging-pipe",
-            "--no-sandbox",
-            "--disable-gpu",
-        ]);
+        command.args(["--headless=new", "--remote-debugging-pipe", "--disable-gpu"]);
         command.args(["--disable-dev-shm-usage", "--no-first-run", "--hide-scrollbars"]);
+        // Otherwise Chromium contacts its vendor's servers at every start.
+        command.args(["--disable-background-networking", "--disable-component-update"]);
+        command.args(["--disable-sync", "--disable-quic"]);
+        // As root, Chromium refuses to start with its sandbox.
+        if rustix::process::geteuid().is_root() {
+            command.arg("--no-sandbox");
+        }
         command.arg(format!("--user-data-dir={}", profile.path().display()));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = command.spawn().expect("there is a shell");
@@ -214,6 +209,13 @@ impl Browser {
     pub(super) fn eval_int(&mut self, script: &str) -> i64 {
         let value = self.eval(script);
         value.as_i64().unwrap_or_else(|| panic!("{script} is {value}"))
+    }
+
+    /// Counts the elements that match a CSS selector.
+    pub(super) fn count(&mut self, selector: &str) -> usize {
+        let count =
+            self.eval_int(&format!("document.querySelectorAll({}).length", json!(selector)));
+        usize::try_from(count).expect("a length is not negative")
     }
 
     /// Evaluates a script that returns a string.

@@ -1,13 +1,13 @@
 //! Runs the `console` blocks of "Get started". Together with the test of the `sh` examples, this covers every
 //! shell sample in the introductory pages.
 
-use std::io::ErrorKind;
 use std::process::{Child, Command, Stdio};
 
 use super::markdown::Page;
 use super::session::Session;
 use crate::harness::{
-    Cluster, Node, PARTITIONS, assert_success, free_ports, read, run, stator, stdout, wait_until,
+    Cluster, Node, PARTITIONS, assert_success, free_ports, optional_program, read, run, stator,
+    stdout, wait_until,
 };
 
 const GET_STARTED: &str = "docs/get-started.md";
@@ -84,11 +84,9 @@ fn assert_finds_only(kill: &str, node: &Node) {
     let pattern = kill.split('\'').nth(1).expect("a quoted pattern");
     assert_eq!(kill, format!("kill -9 \"$(pgrep -f '{pattern}')\""));
     let pattern = pattern.replace("127.0.0.1:7421", &node.http);
-    match Command::new("pgrep").args(["-f", &pattern]).output() {
-        Ok(output) => assert_eq!(stdout(&output).trim(), node.pid().to_string()),
-        // `pgrep` is optional: the tests must run with only Rust installed.
-        Err(error) => assert_eq!(error.kind(), ErrorKind::NotFound),
-    }
+    let Some(pgrep) = optional_program(&["pgrep"]) else { return };
+    let output = Command::new(pgrep).args(["-f", &pattern]).output().expect("pgrep runs");
+    assert_eq!(stdout(&output).trim(), node.pid().to_string());
 }
 
 /// A process that a sample has started with `&`.
