@@ -76,10 +76,8 @@ fn buckets_follow_replica_count_changes() {
     let rebalance = json!({ "kind": "rebalance" }).to_string();
     assert_eq!(first.send(&Request::new("POST", "/v1/cluster/stage").body(rebalance)).status, 200);
     let plan = commit(&cluster);
-    assert!(
-        plan.starts_with("replicas 2\nrebalance\n") && plan.contains("keeps 2 of its 4 replicas"),
-        "{plan}"
-    );
+    let danger = "DANGER: each partition keeps 2 of its 4 replicas, so 32 of the 64 copies";
+    assert!(plan.starts_with(danger) && plan.contains("\nreplicas 2\nrebalance\n"), "{plan}");
     assert_eq!(primary_counts(last), [2, 1, 2]);
     assert!(assert_success(&first.cli(&["cluster", "plan"])).starts_with("nothing is staged"));
     cluster.converge("60s").expect("the owners agree");

@@ -27,4 +27,21 @@ pub enum Danger {
     UnfinishedRefill { partitions: usize },
     #[error("DANGER: no other node has a complete copy of {partitions} partitions")]
     NoCompleteCopy { partitions: usize },
+    /// No node is given up, so the commit names none.
+    #[error(
+        "DANGER: each partition keeps {after} of its {before} replicas, so {deleted} of the {total} copies of \
+         partitions are deleted{}",
+        remaining_risk(*after)
+    )]
+    FewerReplicas { before: u8, after: u8, deleted: usize, total: usize },
+}
+
+const fn remaining_risk(replicas: u8) -> &'static str {
+    match replicas {
+        1 => {
+            ". The loss of a disk then loses data, and a node that is down makes its keys unreadable"
+        }
+        2 => ". A strong key is then unavailable while either of its owners is down",
+        _ => "",
+    }
 }

@@ -13,7 +13,7 @@ use super::changes::{PlannedMembers, apply_changes};
 use super::input::PlanInput;
 use super::order::{OwnerChange, OwnerDraft, draft_owners, zones_of};
 use super::positions;
-use super::warnings::{cluster_warnings, region_warnings, shard_warnings};
+use super::warnings::{cluster_warnings, fewer_replicas_danger, region_warnings, shard_warnings};
 use crate::identity::NodeId;
 use crate::lifecycle::Databases;
 use crate::ring::{
@@ -184,12 +184,13 @@ pub fn plan_with_shards(
         let shard_warnings = shard_warnings(part, shards, priority).into_iter();
         warnings.extend(shard_warnings.map(|warning| with_region(&region.name, warning)));
     }
+    let dangers = fewer_replicas_danger(ring, &next).into_iter().collect();
     Ok(Plan {
         ring: next,
         changes: changes.to_vec(),
         moves,
         warnings,
-        dangers: Vec::new(),
+        dangers,
         give_up: BTreeSet::new(),
     })
 }

@@ -3,7 +3,7 @@
 use super::assign::Priority;
 use super::ideals::zone_total;
 use super::input::PlanInput;
-use crate::ring::{Member, Ring, ShardCounts, ShardUtilization};
+use crate::ring::{Danger, Member, Ring, ShardCounts, ShardUtilization};
 
 /// A plan warns if the cluster can use less than this fraction of its shards.
 const MIN_SHARD_UTILIZATION: f64 = 0.8;
@@ -36,7 +36,6 @@ pub(super) fn cluster_warnings(before: &Ring, after: &Ring) -> Vec<String> {
         );
     }
     warnings.extend(missing_zone_warnings(before, after));
-    warnings.extend(fewer_replicas_warning(before.replicas, after.replicas));
     for region in after.regions.iter().filter(|region| before.region(region.id).is_none()) {
         warnings.push(format!(
             "this adds the region {}, which gets a copy of all data. If its nodes belong in {}, start them again with that --region",
@@ -81,17 +80,22 @@ fn missing_zone_warnings(before: &Ring, after: &Ring) -> impl Iterator<Item = St
     })
 }
 
-/// Warns of the redundancy that is lost if `replicas` is lowered.
-fn fewer_replicas_warning(before: u8, after: u8) -> Option<String> {
-    let risk = match after {
-        1 => {
-            ". The loss of a disk then loses data, and a node that is down makes its keys unreadable"
-        }
-        2 => ". A strong key is then unavailable while either of its owners is down",
-        _ => "",
+/// Counts the copies that are deleted because `replicas` is lowered. There are none while no region has more
+/// members than the new number.
+pub(super) fn fewer_replicas_danger(before: &Ring, after: &Ring) -> Option<Danger> {
+    if after.replicas >= before.replicas {
+        return None;
+    }
+    let copies = |ring: &Ring| ring.table.iter().map(Vec::len).sum::<usize>();
+    let deleted_in = |region| {
+        copies(&before.restricted_to(region)).saturating_sub(copies(&after.restricted_to(region)))
     };
-    (after < before).then(|| {
-        format!("each partition keeps {after} of its {before} replicas, and the others are deleted{risk}")
+    let deleted = before.regions.iter().map(deleted_in).sum();
+    (deleted > 0).then(|| Danger::FewerReplicas {
+        before: before.replicas,
+        after: after.replicas,
+        deleted,
+        total: copies(before),
     })
 }
 

@@ -55,7 +55,9 @@ pub(super) fn plan(cx: &Shared) -> Result<Plan, AdminError> {
     plan.warnings.extend(check_buckets(&facts.buckets, ring, &plan.ring)?);
     let known_dead = cx.facts.facts().dead();
     let dead = plan.ring.dead.difference(&known_dead).copied().collect();
-    (plan.give_up, plan.dangers) = assess_data_loss(&dead, cx);
+    let (give_up, dangers) = assess_data_loss(&dead, cx);
+    plan.give_up = give_up;
+    plan.dangers.splice(0..0, dangers);
     plan.warnings.splice(0..0, absent::down_member_warnings(ring, &plan.ring, cx));
     plan.warnings.extend(warnings);
     let all_dead = &dead | &known_dead;

@@ -1,7 +1,7 @@
 use super::*;
 use crate::identity::NodeId;
 use crate::ring::tests::single_partition_ring;
-use crate::ring::{Change, StagedChange, WHOLE_RING, plan};
+use crate::ring::{Change, Danger, StagedChange, WHOLE_RING, plan};
 use crate::time::Stamp;
 
 fn with_replicas(ring: &Ring, replicas: u8) -> Ring {
@@ -31,6 +31,23 @@ fn only_fully_replicated_buckets_follow_cluster_replicas() {
     let n_in = |ring: &Ring| buckets.each_ref().map(|(_, fact)| fact.properties(ring).fixed.n);
     assert_eq!([&ring_n5, &ring_n1, &ring_n4].map(n_in), [[5, 2, 3, 5], [1; 4], [4, 2, 3, 4]]);
     assert_eq!((ring_n4.table[0].len(), ring_n4.lowest_replicas()), (4, 1));
+}
+
+#[test]
+fn lowering_replicas_is_a_danger_if_it_deletes_copies() {
+    let dangers = |members, replicas| {
+        let change = Change { node: WHOLE_RING, change: StagedChange::Replicas(replicas) };
+        plan(&single_partition_ring(members, 3), &[change]).expect("a valid change").dangers
+    };
+    let danger = Danger::FewerReplicas { before: 3, after: 1, deleted: 2, total: 3 };
+    assert!(
+        danger
+            .to_string()
+            .starts_with("DANGER: each partition keeps 1 of its 3 replicas, so 2 of the 3 copies")
+    );
+    assert_eq!(dangers(4, 1), [danger]);
+    assert_eq!(dangers(4, 4), []);
+    assert_eq!(dangers(2, 2), [], "two members have only two copies anyway");
 }
 
 #[test]
