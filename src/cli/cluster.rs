@@ -101,6 +101,13 @@ pub(crate) enum ClusterCommand {
     },
     /// Discard all staged changes
     Discard(Connection),
+    /// Stage the join of a waiting node again, after a discard
+    Join {
+        /// The name or id of a node that was started with --join
+        node: String,
+        #[command(flatten)]
+        connection: Connection,
+    },
     /// Stage the removal of a running node, which first hands over its partitions
     Leave {
         /// The node's name or id

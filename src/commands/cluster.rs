@@ -55,6 +55,10 @@ pub(super) async fn run(command: ClusterCommand) -> CommandResult {
             cancel(wait.then_some(timeout.unwrap_or(Duration::MAX)), connection).await
         }
         ClusterCommand::Discard(connection) => discard(connection).await,
+        ClusterCommand::Join { node, connection } => {
+            connection.admin_client().await?.stage_join(&node).await?;
+            report_success(&connection, STAGED_MESSAGE)
+        }
         ClusterCommand::Leave { region: Some(region), connection, .. } => {
             regions::leave(&connection.admin_client().await?, &region).await?;
             report_success(&connection, STAGED_MESSAGE)
@@ -250,13 +254,13 @@ async fn discard(connection: Connection) -> CommandResult {
     // Ignore planning errors, so that invalid changes can still be discarded.
     let staged = client.plan().await.map(|plan| plan.changes).unwrap_or_default();
     client.discard().await?;
-    let joins = staged.into_iter().filter(|change| matches!(&*change.kind, "join" | "replace"));
+    let joins = staged.into_iter().filter(|change| change.kind == "join");
     let joining_nodes: Vec<String> = joins.map(|change| change.node).collect();
     if joining_nodes.is_empty() {
         return report_success(&connection, "discarded all staged changes");
     }
     let text = format!(
-        "discarded all staged changes; nodes that were to join ask again when they are restarted: {}",
+        "discarded all staged changes; these nodes keep waiting, and `stator cluster join NODE` stages them again: {}",
         name_list(joining_nodes)
     );
     report_success(&connection, &text)

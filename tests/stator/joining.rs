@@ -110,15 +110,21 @@ fn commit_command(node: &Node) -> Vec<String> {
 }
 
 #[test]
-fn discarding_join_explains_how_to_rejoin() {
+fn discarded_join_can_be_staged_again() {
     let (dir, first) = Node::standalone(&[]);
     let mut second = Node::new(dir.path(), "n2");
-    second.start(&["--join", &first.peer]);
+    second.start(&["--join", &first.peer, "--weight", "250"]);
     wait_until("the join is staged", || {
         stdout(&first.cli(&["cluster", "plan"])).contains("n2").then_some(())
     });
     let output = assert_success(&first.cli(&["cluster", "discard"]));
-    assert!(output.contains("ask again when they are restarted: n2"), "{output}");
+    assert!(output.contains("`stator cluster join NODE` stages them again: n2"), "{output}");
+    wait_until("the plan names the waiting node", || {
+        stdout(&first.cli(&["cluster", "plan"])).contains("n2 waits to join").then_some(())
+    });
+    assert_success(&first.cli(&["cluster", "join", "n2"]));
+    let plan = assert_success(&first.cli(&["cluster", "plan"]));
+    assert!(plan.starts_with("join n2") && plan.contains("weight 250"), "{plan}");
 }
 
 #[test]

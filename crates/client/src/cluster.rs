@@ -360,6 +360,12 @@ impl Client {
         self.post_action("stage", &body, SERVER_TIMEOUT).await.map(drop)
     }
 
+    /// Stages the join of a waiting node whose own request was discarded.
+    pub async fn stage_join(&self, node: &str) -> Result<(), ClientError> {
+        let body = json!({ "kind": "join", "node": node });
+        self.post_action("stage", &body, SERVER_TIMEOUT).await.map(drop)
+    }
+
     /// Stages a new number of replicas for each partition.
     pub async fn stage_replicas(&self, replicas: u8) -> Result<(), ClientError> {
         let body = json!({ "kind": "replicas", "replicas": replicas });

@@ -18,8 +18,8 @@ use crate::membership::detector::Detector;
 use crate::membership::effect::{Introduction, MembershipEffect, MembershipObservation};
 use crate::membership::facts::Facts;
 use crate::membership::{MembershipMessage, staging};
-use crate::ring::Ring;
 use crate::ring::view::Suspicion;
+use crate::ring::{Change, Ring, StagedChange, Weight};
 use crate::time::Instant;
 
 /// The maximum number of heartbeats per interval, not counting those to suspected peers.
@@ -58,6 +58,8 @@ pub(super) struct Peers {
     visitors: BTreeMap<NodeId, Instant>,
     /// Their feature levels, since one may replace a member.
     pub(super) visitor_versions: BTreeMap<NodeId, u32>,
+    /// The weight in each node's last request to join. A discard erases the request, and no other fact has it.
+    pub(super) requested_weights: BTreeMap<NodeId, Weight>,
     /// The peers that are doubted or considered down.
     pub(super) suspected: Arc<BTreeMap<NodeId, Suspicion>>,
 }
@@ -78,6 +80,7 @@ impl Peers {
             foreign: BTreeSet::new(),
             visitors: BTreeMap::new(),
             visitor_versions: BTreeMap::new(),
+            requested_weights: BTreeMap::new(),
             suspected: Arc::default(),
         }
     }
@@ -194,6 +197,18 @@ impl Peers {
             let detector = self.detectors.entry(node);
             detector.or_insert_with(|| Detector::new(interval, now)).set_interval(interval);
         }
+    }
+
+    /// Remembers the weights of the staged joins, for as long as their nodes are watched or visit.
+    fn record_requested_weights(&mut self, facts: &Facts) {
+        for Change { node, change } in staging::pending(facts) {
+            if let StagedChange::Join { weight, .. } = change {
+                self.requested_weights.insert(node, weight);
+            }
+        }
+        self.requested_weights.retain(|node, _| {
+            self.detectors.contains_key(node) || self.visitors.contains_key(node)
+        });
     }
 
     /// Starts a round if one is due, and returns the heartbeats to send.
@@ -374,6 +389,7 @@ pub(super) fn watch_peers(cx: &mut Shared) {
             members.chain(leaving).chain(staging::joining(facts)).collect();
         nodes.remove(&cx.config.me);
         cx.peers.watch(&nodes, cx.now.instant);
+        cx.peers.record_requested_weights(facts);
     }
     for observation in cx.peers.update_suspicions(cx.now.instant) {
         cx.out.push(MembershipEffect::Observe(observation));

@@ -38,6 +38,14 @@ pub(super) fn plan(cx: &Shared) -> Result<Plan, AdminError> {
         |node| included.iter().any(|staged| staged.change == StagedChange::ReplaceBy(node));
     let conflicts = name_conflicts(cx).filter(|&(node, _)| !is_included(node));
     warnings.extend(conflicts.map(|(node, old)| name_conflict_warning(node, old, cx)));
+    let is_waiting = |node: &NodeId| !is_included(*node);
+    warnings.extend(discarded_joiners(cx).filter(is_waiting).map(|node| {
+        let name = cx.name_of(node);
+        format!(
+            "{name} waits to join, but its request was discarded: stop it, or stage it again with \
+             `stator cluster join {node}`"
+        )
+    }));
     if included.is_empty() {
         let ring = Ring { version: ring.version.next(), ..Ring::clone(ring) };
         return Ok(Plan {
@@ -211,6 +219,19 @@ pub(super) fn name_conflicts(cx: &Shared) -> impl Iterator<Item = (NodeId, NodeI
         namesake
             .filter(|_| is_outside && !joining.contains(&node))
             .map(|(&member, _)| (node, member))
+    })
+}
+
+/// The running nodes whose request to join was discarded. [`name_conflicts`] has those with a member's name.
+pub(super) fn discarded_joiners(cx: &Shared) -> impl Iterator<Item = NodeId> {
+    let facts = cx.facts.facts();
+    cx.peers.visitors(cx.now.instant).filter(move |node| {
+        let (Some(ring), Some(fact)) = (&facts.ring, facts.nodes.get(node)) else { return false };
+        let request = facts.staged.get(&(*node, StageSlot::Membership));
+        request.is_some_and(|request| request.change.is_none())
+            && !ring.members.contains_key(node)
+            && !ring.removed.contains(node)
+            && ring.members.values().all(|member| member.name != fact.name)
     })
 }
 

@@ -43,7 +43,7 @@ pub(super) fn status(joiner: &Joiner, cx: &Shared) -> ClusterStatus {
     });
     let mut statuses: Vec<MemberStatus> = members.collect();
     statuses.extend(joining_status(cx));
-    statuses.extend(name_conflict_status(cx));
+    statuses.extend(unstaged_status(cx));
     statuses.extend(leaving_status(&dead, cx));
     if !statuses.iter().any(|status| status.id == cx.config.me) {
         statuses.push(own_status(ring, cx));
@@ -74,13 +74,15 @@ fn joining_status(cx: &Shared) -> impl Iterator<Item = MemberStatus> {
     })
 }
 
-/// Nodes that want to join under the name of a member that is up.
-fn name_conflict_status(cx: &Shared) -> impl Iterator<Item = MemberStatus> {
-    planning::name_conflicts(cx).filter_map(move |(node, _)| {
+/// Nodes that wait to join without a staged request: it was discarded, or a member that is up has their name.
+fn unstaged_status(cx: &Shared) -> impl Iterator<Item = MemberStatus> {
+    let conflicts = planning::name_conflicts(cx).map(|(node, _)| node);
+    conflicts.chain(planning::discarded_joiners(cx)).filter_map(move |node| {
         let fact = cx.facts.facts().nodes.get(&node)?;
         let name = fact.name.clone();
         let zone = crate::ring::Member::zone_or_default(&fact.zone);
-        let member = Profile { name, zone, region: fact.region.clone(), weight: Weight::DEFAULT };
+        let weight = cx.peers.requested_weights.get(&node).copied().unwrap_or(Weight::DEFAULT);
+        let member = Profile { name, zone, region: fact.region.clone(), weight };
         Some(member_status(node, member, MemberState::Joining, cx))
     })
 }

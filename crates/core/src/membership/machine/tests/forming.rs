@@ -10,7 +10,7 @@ use crate::identity::{BootNonce, BootNumber, ClusterId};
 use crate::membership::MembershipMessage;
 use crate::membership::admin::{AdminError, AdminRequest, AdminResponse, MemberState};
 use crate::membership::effect::{Introduction, MembershipInput, MembershipObservation};
-use crate::ring::RingVersion;
+use crate::ring::{RingVersion, StagedChange, Weight};
 
 fn founder_flags() -> Flags {
     Flags { bootstrap: Some(CLUSTER), ..Flags::default() }
@@ -123,6 +123,35 @@ fn whole_cluster_restarts_without_flags() {
         let status = world.status(id(number));
         assert!(status.members.iter().all(|member| member.state == MemberState::Up));
     }
+}
+
+#[test]
+fn discarded_joiner_stays_listed_and_can_be_staged_again() {
+    let mut world = World::with_joiners(1, 2);
+    let weight = Weight::new(250).expect("a weight");
+    let change = StagedChange::Join { name: name(id(2)), zone: "z".into(), region: None, weight };
+    let join = AdminRequest::Stage { node: id(2), change };
+    assert_eq!(world.call(id(1), join.clone()), Ok(AdminResponse::Staged));
+    assert_eq!(world.call(id(1), AdminRequest::Discard), Ok(AdminResponse::Discarded));
+    world.run(Duration::from_mins(1));
+
+    let Ok(AdminResponse::Plan(plan)) = world.call(id(1), AdminRequest::Plan) else { panic!() };
+    assert_eq!(plan.changes, []);
+    assert!(plan.warnings[0].contains(&format!("`stator cluster join {}`", id(2))), "{plan:?}");
+    let joiner = world.status(id(1)).members.pop().expect("two nodes");
+    assert_eq!((joiner.id, joiner.state, joiner.weight), (id(2), MemberState::Joining, weight));
+
+    assert_eq!(world.call(id(1), join), Ok(AdminResponse::Staged));
+    assert_committed(&world.commit(id(1), 2));
+}
+
+#[test]
+fn discarded_joiner_is_forgotten_once_it_stops() {
+    let mut world = World::with_joiners(1, 2);
+    assert_eq!(world.call(id(1), AdminRequest::Discard), Ok(AdminResponse::Discarded));
+    world.kill(id(2));
+    world.run(Duration::from_mins(1));
+    assert_eq!(world.status(id(1)).members.len(), 1);
 }
 
 #[test]
