@@ -12,7 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 use stator_client::StepDocument;
 use stator_core::identity::NodeId;
 use stator_core::protocol::status::BackgroundCounts;
-use stator_node::NodeStats;
+use stator_node::{NodeStats, OperationKind, RequestOutcome};
 
 use self::events::EventDetector;
 use crate::clock;
@@ -51,18 +51,27 @@ struct Sample {
 }
 
 /// Keeps only the statistics that steps need, to save memory.
+///
+/// Failures are those that this node's clients got. A coordinator never sees the requests that are refused before
+/// they start, which are nearly all once too few replicas are up.
 fn trim_stats(stats: NodeStats) -> NodeStats {
-    let NodeStats { gets, gets_failed, get_micros, hedged, .. } = stats;
-    let NodeStats { puts, puts_refused, puts_indeterminate, put_micros, .. } = stats;
+    use OperationKind::{Delete, Get, Put};
+    use RequestOutcome::{Indeterminate, Refused};
+    let count = |kinds: &[OperationKind], outcomes: &[RequestOutcome]| -> u64 {
+        let requests = stats.apis.iter().flat_map(|api| &api.requests);
+        let requests = requests.filter(|requests| kinds.contains(&requests.kind));
+        let counts = requests.flat_map(|requests| &requests.outcomes);
+        counts.filter(|(outcome, _)| outcomes.contains(outcome)).map(|(_, count)| count).sum()
+    };
     NodeStats {
-        gets,
-        gets_failed,
-        get_micros,
-        puts,
-        puts_refused,
-        puts_indeterminate,
-        put_micros,
-        hedged,
+        gets_failed: count(&[Get], &[Refused, Indeterminate]),
+        puts_refused: count(&[Put, Delete], &[Refused]),
+        puts_indeterminate: count(&[Put, Delete], &[Indeterminate]),
+        gets: stats.gets,
+        get_micros: stats.get_micros,
+        puts: stats.puts,
+        put_micros: stats.put_micros,
+        hedged: stats.hedged,
         ..NodeStats::default()
     }
 }

@@ -53,7 +53,7 @@ pub(super) async fn content(api: &ApiState, params: &TrafficParams) -> Result<Co
         (staleness::table(&nodes))
         div class="plots" { @for plot in plots(&steps) { (plot.draw()) } }
         p class="quiet" {
-            "Each node counts the requests that it coordinated, in steps of " (history::SAMPLES_PER_STEP) " s, and keeps \
+            "Each node counts the requests that it coordinated, and those of its own clients that failed. It does so in steps of " (history::SAMPLES_PER_STEP) " s, and keeps \
              ten minutes in memory. Latencies are rounded up to fixed steps, three of them between 1 and \
              10 ms. Stale: replicas that a read found to be behind and repaired, per hundred reads."
         }

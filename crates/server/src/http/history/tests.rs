@@ -37,6 +37,27 @@ fn only_complete_steps_are_reported() {
 }
 
 #[test]
+fn failures_are_those_that_clients_got() {
+    let requests = |kind, first: u64| stator_node::RequestStats {
+        kind,
+        outcomes: vec![
+            (RequestOutcome::Refused, first),
+            (RequestOutcome::Indeterminate, 2 * first),
+            (RequestOutcome::NotFound, 9),
+        ],
+        micros: stator_node::Distribution::default(),
+    };
+    let requests = vec![
+        requests(OperationKind::Get, 1),
+        requests(OperationKind::Put, 10),
+        requests(OperationKind::Delete, 100),
+    ];
+    let apis = vec![stator_node::ApiStats { api: stator_node::Api::Http, slow: 0, requests }; 2];
+    let stats = trim_stats(NodeStats { apis, puts_refused: 1, ..NodeStats::default() });
+    assert_eq!((stats.gets_failed, stats.puts_refused, stats.puts_indeterminate), (6, 220, 440));
+}
+
+#[test]
 fn step_boundaries_survive_eviction() {
     // A step that starts at sample `s` has `10 * s + 25` gets, so its count reveals where it starts.
     let squares = |samples: u64| history((0..samples).map(|second| second * second));
