@@ -1,10 +1,13 @@
 //! Tests the console in a real browser, on a five-node cluster with one node killed. Covers every page, live
-//! updates, keyboard use, and the light, dark and phone layouts. Any browser error fails the test.
+//! updates, keyboard use, and the light, dark and phone layouts. Any browser error fails the test. The forms
+//! are tested in [`data`] and [`ring_changes`].
 //!
 //! Skipped with a notice if Chromium isn't installed, unless `CI=true`. `STATOR_SCREENSHOTS=DIR` saves
 //! screenshots of each page.
 
 mod browser;
+mod data;
+mod ring_changes;
 
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
@@ -37,6 +40,8 @@ fn pages_render_with_one_node_down() {
     console.check_staged_change(&name);
     console.check_traffic(&name);
     console.check_without_javascript();
+    console.check_frozen_node(&cluster);
+    console.check_refusals(&mut cluster);
     console.check_key_search();
 }
 
@@ -127,6 +132,13 @@ impl Console {
         self.browser.viewport(VIEWPORTS[0]);
         let errors = self.browser.take_errors();
         assert!(errors.is_empty(), "{name}: {errors:#?}");
+    }
+
+    /// Asserts that the last form was refused with this text.
+    fn assert_refused(&mut self, text: &str) {
+        let error = self.browser.text(".notice.bad[role=alert]");
+        assert!(error.contains(text), "{error}");
+        assert!(!self.browser.take_errors().is_empty(), "the status is an error too");
     }
 
     /// The ring page shows a node's death without a reload.
@@ -277,7 +289,8 @@ impl Console {
         assert_eq!(response.status, 200, "one version is left");
         assert_eq!(response.json(), serde_json::json!(suggested), "the suggested merge was stored");
         self.browser.follow("document.querySelector('a.strong').click()");
-        self.browser.follow("document.querySelector('button[value=delete]').click()");
+        self.browser.click("button[value=delete]");
+        self.browser.click("#question button");
         self.browser.wait_for_text("tombstone");
         assert_eq!(cluster.nodes[0].send(&Request::get("/v1/kv/carts/alice")).status, 404);
         assert!(self.browser.take_errors().is_empty());
@@ -312,6 +325,50 @@ impl Console {
         self.browser
             .wait_until("something is drawn", "document.querySelectorAll('.curve').length > 5");
         self.check_layout("traffic");
+    }
+
+    /// A page whose node hangs says since when it is out of date, and links to the other consoles.
+    fn check_frozen_node(&mut self, cluster: &Cluster) {
+        let is_live = "document.querySelector('#live').innerText === 'live'";
+        self.open("");
+        self.browser.wait_until("the page is live", is_live);
+        cluster.nodes[0].freeze();
+        self.browser.wait_for_text("No updates from n1 since 20");
+        assert_eq!(self.browser.text("#live"), "not connected");
+        assert!(!self.browser.text("main").contains("Degraded"), "the health is unknown");
+        for node in &cluster.nodes[1..] {
+            assert_eq!(
+                self.browser.count(&format!("#lost a[href='http://{}/console']", node.http)),
+                1
+            );
+        }
+        self.check_layout("stale");
+        cluster.nodes[0].resume();
+        let is_hidden = "document.querySelector('#lost').hidden";
+        self.browser.wait_until("the page is live again", &format!("{is_live} && {is_hidden}"));
+        self.browser.eval("document.querySelector('#live').click()");
+        self.browser.wait_for_text("Paused: this page shows the cluster as it was at 20");
+    }
+
+    /// Requests that are refused for lack of replicas count as failed.
+    fn check_refusals(&mut self, cluster: &mut Cluster) {
+        const KEYS: usize = 100;
+        cluster.nodes[1..].iter_mut().for_each(Node::kill);
+        for node in &cluster.nodes[1..] {
+            cluster.wait_down(0, &node.name);
+        }
+        for number in 0..KEYS {
+            let path = format!("/v1/kv/carts/{number}");
+            for request in [Request::get(&path), Request::put(&path, "v")] {
+                assert_eq!(cluster.nodes[0].send(&request).status, 503);
+            }
+        }
+        self.open("");
+        let failed = "[...document.querySelectorAll('.headline span')].find(span => span.innerText.endsWith('failed'))";
+        self.browser.wait_until(
+            "all refusals are counted",
+            &format!("Number({failed}.innerText.replace(/\\D/g, '')) >= {}", 2 * KEYS),
+        );
     }
 
     /// Everything except live updates works without JavaScript.

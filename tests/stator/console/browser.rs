@@ -154,6 +154,32 @@ impl Browser {
         self.wait_for_load();
     }
 
+    /// Sets the value of a field, as if it was typed or chosen.
+    pub(super) fn fill(&mut self, selector: &str, value: &str) {
+        self.eval(&format!(
+            "{{ const field = document.querySelector({});
+                field.value = {};
+                field.dispatchEvent(new Event('input', {{ bubbles: true }})); }}",
+            json!(selector),
+            json!(value)
+        ));
+    }
+
+    /// The value of a field.
+    pub(super) fn value(&mut self, selector: &str) -> String {
+        self.eval_string(&format!("document.querySelector({}).value", json!(selector)))
+    }
+
+    /// The visible text of an element.
+    pub(super) fn text(&mut self, selector: &str) -> String {
+        self.eval_string(&format!("document.querySelector({}).innerText", json!(selector)))
+    }
+
+    /// Clicks a link or button, and waits for the new page.
+    pub(super) fn click(&mut self, selector: &str) {
+        self.follow(&format!("document.querySelector({}).click()", json!(selector)));
+    }
+
     /// Presses a key that triggers navigation, and waits for the new page.
     pub(super) fn press_and_follow(&mut self, key: &str) {
         self.eval("window.leaving = true");
@@ -169,7 +195,7 @@ impl Browser {
     }
 
     /// Evaluates a script and returns its value.
-    fn eval(&mut self, script: &str) -> Value {
+    pub(super) fn eval(&mut self, script: &str) -> Value {
         self.try_eval(script).unwrap_or_else(|error| panic!("{script}: {error}"))
     }
 

@@ -7,6 +7,7 @@
 //! events    the stream of live updates, polled every second
 //! survey    queries the other nodes, within limits
 //! form      the parameters of a page, or a form; `origin` checks that a form came from the console
+//! confirm   asks before a change that can't be undone
 //! budget    limits the size of lists
 //! session   the sign-in page
 //! health    the cluster's health in words
@@ -18,12 +19,16 @@
 //! Pages work without the script, which only fetches updates. A page reads nothing that isn't available
 //! through `/v1`, and its writes use the same guards and code paths. The templates escape all user data
 //! (`docs/internals/decisions/0011-console.md`).
+//!
+//! A form writes only what the user has changed, and only over what they have seen. So no form is part of a
+//! live block, and each one says in a hidden field what its page showed.
 
 mod asset;
 mod buckets;
 mod budget;
 mod capacity;
 mod changes;
+mod confirm;
 mod content;
 mod events;
 mod form;
@@ -46,6 +51,7 @@ mod traffic;
 use axum::extract::Request;
 use axum::response::Response;
 use http::{Method, StatusCode};
+use maud::{Markup, html};
 
 use self::form::Form;
 use self::page::Page;
@@ -56,8 +62,7 @@ use crate::memory::Reservation;
 
 pub(super) use health::home;
 
-/// The maximum number of fields in a form. It is high because each metadata entry of a value has its own
-/// field.
+/// The maximum number of fields in a form.
 const MAX_FORM_FIELDS: usize = 10_000;
 
 /// `/console` and everything below it.
@@ -123,7 +128,9 @@ async fn serve_page(api: &ApiState, page: Result<Page, Problem>, method: Method)
 /// Renders a page, or an error page on failure.
 async fn page_response(api: &ApiState, page: &Page) -> Response {
     match page.content(api).await {
-        Ok(content) => layout::response(StatusCode::OK, &layout::render_page(api, page, &content)),
+        Ok(content) => {
+            layout::response(StatusCode::OK, &layout::render_page(api, page, &content).await)
+        }
         Err(problem) => layout::error_page(api, page, &problem),
     }
 }
@@ -143,6 +150,15 @@ async fn read_form(api: &ApiState, request: Request) -> Result<(Form, Reservatio
 /// Whether administrative forms need an admin token field, since forms can't send an `Authorization` header.
 fn needs_token(api: &ApiState) -> bool {
     !api.config.is_loopback && !api.backend.is_enforced()
+}
+
+/// Renders the admin token field, unless the listener is on loopback or user permissions apply instead.
+fn token_field(api: &ApiState) -> Markup {
+    html! {
+        @if needs_token(api) {
+            label { "Admin token " input name="token" type="password" autocomplete="off"; }
+        }
+    }
 }
 
 fn check_token(api: &ApiState, form: &Form) -> Result<(), Problem> {

@@ -9,7 +9,6 @@ use stator_core::membership::admin::{
     AdminRequest, AdminResponse, AdminResult, MemberState, MemberStatus,
 };
 use stator_core::membership::facts::Addresses;
-use stator_core::object::context::SealedContext;
 use stator_core::object::{Content, Metadata, Value};
 use stator_core::protocol::request::{ClientResult, NewValue, Operation, PutRequest, Response};
 use stator_core::protocol::status::OwnCopy;
@@ -20,7 +19,7 @@ use stator_server::{ConnectionLimits, HttpConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::client::{Api, RawResponse};
-use crate::fake::{self, Fake, ME, SEALED, default_response, sealed, value};
+use crate::fake::{self, Fake, ME, default_response, sealed, value};
 use crate::replica::copy;
 
 fn members() -> Vec<MemberStatus> {
@@ -152,10 +151,7 @@ async fn viewing_key_makes_no_quorum_read() {
     first_event(&api, "/console/events/key?bucket=carts&key=alice&edit=yes").await;
     assert!(fake.operations().is_empty(), "a get could trigger read repair");
     let edit_page = api.get("/console/key?bucket=carts&key=alice&edit=yes").await;
-    assert!(
-        edit_page.text().contains(SEALED),
-        "the form carries the context of the displayed value"
-    );
+    assert!(edit_page.text().contains("<textarea"));
     assert!(matches!(fake.operations()[..], [Operation::Get { .. }]));
 }
 
@@ -261,12 +257,11 @@ async fn large_cluster_is_grouped_by_zone_and_names_down_nodes() {
 
 #[tokio::test]
 async fn put_form_sends_context_and_value() {
-    let fake = fake_with(Vec::new());
+    let fake = fake_with(vec![value(b"milk")]);
     let api = Api::open(fake.clone()).await;
-    let form = format!(
-        "bucket=carts&key=a+b&form=text&context={SEALED}&action=put&w=all\
-         &content_type=text%2Fplain&value=one%0D%0Atwo+%26+three"
-    );
+    let fields = hidden_fields(api.get("/console/key?bucket=carts&key=a+b&edit=yes").await.text());
+    let form =
+        format!("{fields}action=put&w=all&content_type=text%2Fplain&value=one%0D%0Atwo+%26+three");
     let response = send(&api, "key", &form).await;
     let location = response.header("location").expect("a redirect").to_owned();
     assert_eq!(response.status, 303);
@@ -284,9 +279,10 @@ async fn put_form_sends_context_and_value() {
     assert!(page.text().contains("2 primaries and 1 fallbacks"), "{}", page.text());
 }
 
-/// Extracts the put form's hidden fields, encoded as a browser would submit them.
+/// Extracts the hidden fields of the put form or of a question, encoded as a browser would submit them.
 fn hidden_fields(page: &str) -> String {
-    let form = page.split("class=\"put\"").nth(1).expect("the form");
+    let form = page.split("class=\"put\"").nth(1).or(page.split("id=\"question\"").nth(1));
+    let form = form.expect("the form");
     let form = form.split("</form>").next().expect("its end");
     let fields = form.split("type=\"hidden\" name=\"").skip(1).filter_map(|field| {
         let (name, rest) = field.split_once("\" value=\"")?;
@@ -317,10 +313,12 @@ async fn edit_preserves_metadata_and_expiry() {
     assert_eq!(send(&api, "key", &form).await.status, 303, "{form}");
     assert_eq!(put_request(&fake).value, content("tea").into());
 
-    let expired_form = "bucket=carts&key=alice&action=put&value=tea&expires_at=784111777000";
-    let response = send(&api, "key", expired_form).await;
-    assert_eq!(response.status, 400);
+    // The same form, after the value has expired.
+    let fake = fake_with(vec![fake::expired(b"milk")]);
+    let response = send(&Api::open(fake.clone()).await, "key", &form).await;
+    assert_eq!(response.status, 409);
     assert!(response.text().contains("has expired"), "{}", response.text());
+    assert!(fake.operations().iter().all(|operation| matches!(operation, Operation::Get { .. })));
 }
 
 #[tokio::test]
@@ -333,20 +331,21 @@ async fn siblings_are_resolved_by_keeping_one_or_deleting_all() {
         tags.iter().filter_map(|rest| rest.split_once("\">")).map(|t| t.0).collect();
     assert_eq!(tags.len(), 2, "{}", page.text());
     let tag = tags[1].replace("&quot;", "%22");
-    let form = format!("bucket=carts&key=alice&context=AAEC&action=keep&etag={tag}");
+    let fields = hidden_fields(page.text());
+    let form = format!("{fields}action=keep&confirm=yes&etag={tag}");
     assert_eq!(send(&api, "key", &form).await.status, 303);
     let request = put_request(&fake);
-    let form_context = SealedContext::new(vec![0, 1, 2].into());
-    assert_eq!(request.context, Some(form_context), "the form's context, not the current one");
+    assert_eq!(request.context, Some(sealed()));
     assert_eq!(request.value, value(b"\xff\x00tea").into(), "byte for byte, with its metadata");
 
-    let stale_form = format!("bucket=carts&key=alice&context={SEALED}&action=keep&etag=%22x%22");
-    let response = send(&api, "key", &stale_form).await;
+    let response =
+        send(&api, "key", &format!("{fields}action=keep&confirm=yes&etag=%22x%22")).await;
     assert_eq!(response.status, 404);
     assert!(response.text().contains("read the object again"));
 
-    let form = format!("bucket=carts&key=alice&context={SEALED}&action=delete");
-    assert_eq!(send(&api, "key", &form).await.status, 303);
+    let question = send(&api, "key", &format!("{fields}action=delete")).await;
+    assert_eq!(question.status, 200);
+    assert_eq!(send(&api, "key", &hidden_fields(question.text())).await.status, 303);
     let request = put_request(&fake);
     assert_eq!((request.value, request.context), (Content::Tombstone.into(), Some(sealed())));
 }
@@ -374,8 +373,8 @@ async fn cross_origin_forms_are_refused() {
         assert_eq!(response.status, 403);
     }
     assert!(fake.operations().is_empty() && fake.admin_requests().is_empty());
-    assert_eq!(send(&api, "changes", "action=discard").await.status, 303);
-    assert_eq!(fake.admin_requests(), [AdminRequest::Discard]);
+    assert_eq!(send(&api, "changes", "action=discard&shown=empty").await.status, 303);
+    assert_eq!(fake.admin_requests(), [AdminRequest::Plan, AdminRequest::Discard]);
 }
 
 #[tokio::test]
@@ -411,10 +410,15 @@ async fn form_requires_token_off_loopback() {
     assert_eq!(discard("action=discard").await, 401);
     assert_eq!(discard("action=discard&token=wrong").await, 403);
     assert!(fake.admin_requests().is_empty());
-    assert_eq!(discard("action=discard&token=t0ken").await, 303);
-    assert_eq!(fake.admin_requests(), [AdminRequest::Discard]);
+    assert_eq!(discard("action=discard&shown=empty&token=t0ken").await, 303);
+    assert_eq!(fake.admin_requests(), [AdminRequest::Plan, AdminRequest::Discard]);
     let page = api.send("GET /console/changes", &same_origin, b"").await;
     assert!(page.text().contains("type=\"password\""), "the form has a token field");
+
+    let form = b"bucket=carts&action=drop&token=t0ken";
+    let question = api.send("POST /console/buckets", &same_origin, form).await;
+    assert!(question.text().contains("type=\"password\""), "{}", question.text());
+    assert!(!question.text().contains("t0ken"), "a question doesn't repeat the token");
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! The buckets page: lists buckets with their statistics, and browses or searches a bucket's keys by prefix.
 
 mod browse;
+mod extent;
 mod keys;
 mod manage;
 mod ordered;

@@ -1,5 +1,8 @@
 //! The ring changes page: staged changes and their plan, the commit form, and the progress of the last
 //! change. Only an operator's explicit commit changes the ring (the paper, 4.8.1).
+//!
+//! The plan doesn't update live, or the operator could commit one that replaced theirs a moment before. A live
+//! notice says when it is out of date.
 
 mod submit;
 
@@ -12,12 +15,12 @@ use stator_core::membership::admin::{
     AdminError, AdminRequest, AdminResponse, ChangeStatus, ClusterStatus, MemberState,
     MemberStatus, PlanDigest,
 };
-use stator_core::ring::{Change, MAX_REPLICAS, Plan, StagedChange};
+use stator_core::ring::{Change, Danger, MAX_REPLICAS, Plan, StagedChange};
 use stator_status::member_state::state_name;
 
 use super::content::Content;
-use super::form::Form;
-use super::{format, plot, survey};
+use super::form::{self, Form};
+use super::{confirm, format, plot, survey, token_field};
 use crate::http::api_state::ApiState;
 use crate::http::cluster::{refills, space};
 use crate::http::problem::{Intent, Problem};
@@ -28,6 +31,8 @@ pub(super) use submit::handle_post;
 /// The page's parameters: the outcome of the last submitted form, if any.
 pub(super) struct ChangesParams {
     notice: Option<&'static str>,
+    /// In a live update: the [`plan_id`] of the plan on the page.
+    shown: Option<String>,
 }
 
 impl ChangesParams {
@@ -39,20 +44,50 @@ impl ChangesParams {
             Some("discarded") => Some("Discarded: nothing is staged now."),
             _ => None,
         };
-        Self { notice }
+        Self { notice, shown: form.get("shown").map(str::to_owned) }
     }
 }
 
 pub(super) async fn content(api: &ApiState, params: &ChangesParams) -> Result<Content, Problem> {
     let cluster = survey::cluster(api).await?;
     let plan = fetch_plan(api).await;
+    let plan_id = plan_id(&plan);
+    let is_outdated = params.shown.as_ref().is_some_and(|shown| *shown != plan_id);
     Ok(Content::new("Ring changes")
+        .with_events_query(form::query(&[("shown", Some(&plan_id))]))
         .fixed(html! {
             @if let Some(notice) = params.notice { p class="notice good" role="status" { (notice) } }
         })
-        .live("change", html! { (progress_panel(&cluster)) (plan_panel(&cluster, &plan)) })
-        .live("decide", commit_form(api, &plan))
+        .live("change", progress_panel(&cluster))
+        .live("outdated", html! {
+            @if is_outdated {
+                section class="notice warn" role="alert" {
+                    "The plan has changed since this page was opened. " a href="/console/changes" { "Show the new plan" }
+                }
+            }
+        })
+        .fixed(plan_panel(&cluster, &plan))
+        .fixed(commit_form(api, &plan))
         .fixed(stage_form(api, &cluster)))
+}
+
+/// Identifies what the operator decides on. The digest alone would miss a danger that arises later.
+fn plan_id(plan: &Result<Option<Plan>, String>) -> String {
+    match plan {
+        Ok(Some(plan)) if !plan.changes.is_empty() => {
+            format!("{}-{}-{}", plan.version().0, PlanDigest::from_plan(plan), plan.dangers.len())
+        }
+        Ok(_) => "empty".to_owned(),
+        Err(_) => "impossible".to_owned(),
+    }
+}
+
+/// The number of copies that a plan deletes by lowering the replicas, if it does.
+fn deleted_copies(plan: &Plan) -> Option<usize> {
+    plan.dangers.iter().find_map(|danger| match danger {
+        Danger::FewerReplicas { deleted, .. } => Some(*deleted),
+        _ => None,
+    })
 }
 
 /// Returns the plan for the staged changes, or `None` if it has neither changes nor warnings. The error is a
@@ -116,7 +151,8 @@ fn plan_panel(cluster: &ClusterStatus, plan: &Result<Option<Plan>, String>) -> M
                 Ok(Some(plan)) => {
                     @for danger in &plan.dangers { p class="warn" role="alert" { strong { (format::prose(&danger.to_string())) } } }
                     ul class="plain" { @for change in &plan.changes { li { (describe_change(cluster, plan, change)) } } }
-                    p { "Ring " (plan.version().0) " would move " strong { (plan.moves.len()) } " replicas." }
+                    p { "Ring " (plan.version().0) " would move " strong { (plan.moves.len()) } " replicas"
+                        @if let Some(deleted) = deleted_copies(plan) { ", and delete " strong { (deleted) } } "." }
                     @for warning in &plan.warnings { p class="warn" { (format::prose(warning)) } }
                     (shares(cluster, plan))
                 },
@@ -188,37 +224,26 @@ fn shares(cluster: &ClusterStatus, plan: &Plan) -> Markup {
 
 /// Renders the form for committing or discarding the plan.
 fn commit_form(api: &ApiState, plan: &Result<Option<Plan>, String>) -> Markup {
-    let (plan_id, loses_data) = match plan {
-        Ok(None) => return html! {},
-        Ok(Some(plan)) if plan.changes.is_empty() => return html! {},
-        Ok(Some(plan)) => {
-            let digest = PlanDigest::from_plan(plan).to_string();
-            (Some((plan.version().0, digest)), !plan.give_up.is_empty())
-        }
-        Err(_) => (None, false),
+    let committable = match plan {
+        Ok(Some(plan)) if !plan.changes.is_empty() => Some(plan),
+        Ok(_) => return html! {},
+        Err(_) => None,
     };
     html! {
-        form class="line" action="/console/changes" method="post" {
+        form id="decide" class="line" action="/console/changes" method="post" {
             (token_field(api))
-            @if let Some((version, digest)) = plan_id {
-                input type="hidden" name="version" value=(version);
-                input type="hidden" name="digest" value=(digest);
-                @if loses_data {
-                    label { "Nodes to give up, by name " input name="give_up" autocomplete="off" autocapitalize="none"; }
+            input type="hidden" name="shown" value=(plan_id(plan));
+            @if let Some(plan) = committable {
+                @if !plan.give_up.is_empty() {
+                    label { "Nodes to give up, by name " input name="give_up" required autocomplete="off" autocapitalize="none"; }
                 }
-                button class="strong" name="action" value="commit" { "Commit ring " (version) }
+                @if deleted_copies(plan).is_some() { (confirm::prompt_field("Type the new number of replicas to confirm")) }
+                button class=(if plan.dangers.is_empty() { "strong" } else { "danger" }) name="action" value="commit" {
+                    "Commit ring " (plan.version().0)
+                }
             }
-            button name="action" value="discard" { "Discard staged changes" }
-            span class="quiet" { "If the plan has changed in the meantime, nothing is committed." }
-        }
-    }
-}
-
-/// Renders the admin token field, unless the listener is on loopback or user permissions apply instead.
-fn token_field(api: &ApiState) -> Markup {
-    html! {
-        @if super::needs_token(api) {
-            label { "Admin token " input name="token" type="password" autocomplete="off"; }
+            button name="action" value="discard" formnovalidate { "Discard staged changes" }
+            span class="quiet" { "If the plan has changed in the meantime, nothing is committed or discarded." }
         }
     }
 }

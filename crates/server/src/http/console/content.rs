@@ -11,11 +11,17 @@ pub(super) struct Block {
 pub(super) struct Content {
     pub(super) title: String,
     pub(super) blocks: Vec<Block>,
+    /// More query parameters for the live updates, which tell them what the static blocks show.
+    pub(super) events_query: String,
 }
 
 impl Content {
     pub(super) fn new(title: impl Into<String>) -> Self {
-        Self { title: title.into(), blocks: Vec::new() }
+        Self { title: title.into(), blocks: Vec::new(), events_query: String::new() }
+    }
+
+    pub(super) fn with_events_query(self, events_query: String) -> Self {
+        Self { events_query, ..self }
     }
 
     /// Adds a block that updates live, with `name` as its element id.

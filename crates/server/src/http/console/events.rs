@@ -16,6 +16,7 @@ use serde::Serialize;
 use stator_core::access::Permission;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
+use super::content::Content;
 use super::layout;
 use super::page::Page;
 use crate::access::Resource;
@@ -25,8 +26,9 @@ use crate::http::problem::{HandlerResult, Problem, kind};
 
 /// How often a page is re-rendered.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// After this many ticks without changes, the stream sends a keep-alive to detect disconnected clients.
-const KEEP_ALIVE_TICKS: u32 = 10;
+/// Ends every update, so that the script can tell a quiet cluster from a node that hangs. Writing it also reveals a
+/// client that has disconnected.
+const UP_TO_DATE: &str = "event: current\ndata:\n\n";
 /// How long a stream lasts. Browsers reconnect on their own.
 const STREAM_LIFETIME: Duration = Duration::from_mins(30);
 
@@ -48,7 +50,6 @@ pub(super) fn handle(api: SharedApi, page: Page) -> HandlerResult {
         page,
         last_sent: BTreeMap::new(),
         ticks: ticks(),
-        idle_ticks: 0,
         deadline: Instant::now() + STREAM_LIFETIME,
         _permit: permit,
     };
@@ -73,7 +74,6 @@ struct LivePage {
     /// The blocks as they were last sent.
     last_sent: BTreeMap<&'static str, String>,
     ticks: Interval,
-    idle_ticks: u32,
     deadline: Instant,
     _permit: StreamPermit,
 }
@@ -95,34 +95,27 @@ impl LivePage {
 
     /// Returns the next chunk, or `None` when the stream ends.
     async fn next(&mut self) -> Option<Bytes> {
-        loop {
-            if Instant::now() > self.deadline {
-                return None;
-            }
-            tokio::select! {
-                biased;
-                () = self.api.console.closed() => return None,
-                _ = self.ticks.tick() => {}
-            }
-            // The viewer may have signed out or lost permission.
-            self.page.authorize(&self.api).ok()?;
-            let text = self.render_changes().await;
-            if !text.is_empty() {
-                self.idle_ticks = 0;
-                return Some(text.into());
-            }
-            self.idle_ticks += 1;
-            if self.idle_ticks == KEEP_ALIVE_TICKS {
-                self.idle_ticks = 0;
-                return Some(Bytes::from_static(b":\n\n"));
-            }
+        if Instant::now() > self.deadline {
+            return None;
         }
+        tokio::select! {
+            biased;
+            () = self.api.console.closed() => return None,
+            _ = self.ticks.tick() => {}
+        }
+        // The viewer may have signed out or lost permission.
+        self.page.authorize(&self.api).ok()?;
+        let chunk = match self.page.content(&self.api).await {
+            Ok(content) => self.render_changes(content) + UP_TO_DATE,
+            // A comment, which the script doesn't see. So the page soon says that it is out of date.
+            Err(_) => ":\n\n".to_owned(),
+        };
+        Some(chunk.into())
     }
 
-    /// Re-renders the page and returns events for the changed blocks, or an empty string if rendering fails.
-    async fn render_changes(&mut self) -> String {
+    /// Returns events for the blocks that have changed.
+    fn render_changes(&mut self, content: Content) -> String {
         let mut text = String::new();
-        let Ok(content) = self.page.content(&self.api).await else { return text };
         for block in content.blocks {
             let (Some(id), html) = (block.live_id, block.content.into_string()) else { continue };
             if self.last_sent.get(id) == Some(&html) {

@@ -27,13 +27,14 @@ impl Form {
         self.0.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
-    /// The fields whose names start with `prefix`.
-    pub(super) fn with_prefix<'a>(
-        &'a self,
-        prefix: &'a str,
-    ) -> impl Iterator<Item = (&'a str, &'a str)> {
-        let fields = self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        fields.filter(move |(name, _)| name.starts_with(prefix))
+    pub(super) fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+
+    /// A copy in which the field `name` has this value, or is missing.
+    pub(super) fn with(&self, name: &str, value: Option<String>) -> Self {
+        let others = self.0.iter().filter(|(key, _)| key != name).cloned();
+        Self(others.chain(value.map(|value| (name.to_owned(), value))).collect())
     }
 
     pub(super) fn number(&self, name: &str) -> Result<Option<u32>, Problem> {
@@ -103,7 +104,7 @@ impl KeyEncoding {
     }
 }
 
-pub(super) fn from_hex(text: &str) -> Option<Vec<u8>> {
+fn from_hex(text: &str) -> Option<Vec<u8>> {
     let digits: Option<Vec<u8>> =
         text.trim().chars().map(|c| c.to_digit(16).map(|digit| digit as u8)).collect();
     let digits = digits.filter(|digits| digits.len() % 2 == 0)?;

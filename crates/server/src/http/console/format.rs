@@ -12,6 +12,7 @@ use stator_core::time::WallTime;
 use stator_core::types;
 
 use super::budget::MAX_LIST_BYTES;
+use super::form::{self, KeyEncoding};
 use crate::http::timestamp;
 
 /// The maximum number of bytes shown for a text value.
@@ -127,6 +128,15 @@ pub(super) fn truncate(text: &str, max_chars: usize) -> &str {
 pub(super) fn ellipsize(text: &str, max_chars: usize) -> Markup {
     let prefix = truncate(text, max_chars);
     html! { (prefix) @if prefix.len() < text.len() { "…" } }
+}
+
+/// Renders a key, bucket or prefix in full, as its forms name it.
+pub(super) fn name(bytes: &[u8]) -> Markup {
+    let (encoding, text) = form::encode_name(bytes);
+    html! {
+        @if encoding == KeyEncoding::Hex { span class="quiet" { "hex " } }
+        code class="name" { (text) }
+    }
 }
 
 /// Renders the `prefix` of a value of `total_len` bytes: as text if printable, otherwise as hex.

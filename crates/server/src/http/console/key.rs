@@ -5,7 +5,9 @@
 //! happens only when the user opens the forms, or when the copies agree but don't contain the full value.
 //! Live updates never cause one.
 
+mod draft;
 mod edit;
+mod members;
 mod read;
 mod replicas;
 mod submit;
@@ -64,7 +66,7 @@ pub(super) async fn content(api: &ApiState, params: &KeyParams) -> Result<Conten
     let content = Content::new("Key").fixed(search_form(params));
     let Some(key) = key else { return Ok(content.fixed(hot_keys(api))) };
     let copies = replicas::Copies::fetch(api, &key).await?;
-    let content = content.fixed(ack_notice(params));
+    let content = content.fixed(result_notice(params));
     let wants_read = params.form.get("edit").is_some();
     let content = if params.may_read && wants_read {
         content.fixed(edit::forms(api, &key).await?)
@@ -82,7 +84,7 @@ pub(super) async fn content(api: &ApiState, params: &KeyParams) -> Result<Conten
 fn search_form(params: &KeyParams) -> Markup {
     let form = KeyEncoding::from_form(&params.form).unwrap_or_default();
     html! {
-        form class="line" action="/console/key" method="get" {
+        form id="search" class="line" action="/console/key" method="get" {
             span class="field" {
                 label for="bucket" { "Bucket" }
                 input id="bucket" name="bucket" value=(params.form.get("bucket").unwrap_or("default")) autocapitalize="none";
@@ -101,6 +103,7 @@ fn search_form(params: &KeyParams) -> Markup {
                 button { "Show" }
             }
         }
+        p id="not-shown" class="notice warn" hidden { "Press Show to open that key. The value below belongs to another one." }
     }
 }
 
@@ -127,14 +130,20 @@ fn hot_keys(api: &ApiState) -> Markup {
     }
 }
 
-/// Renders the last write's acknowledgement counts from the URL. Only numbers are accepted, so a link can't
+/// Renders the result of the last form from the URL. Only numbers and known words are accepted, so a link can't
 /// inject text.
-fn ack_notice(params: &KeyParams) -> Markup {
+fn result_notice(params: &KeyParams) -> Markup {
     let number = |name: &str| params.form.get(name).and_then(|text| text.parse::<u8>().ok());
     let [Some(acked), Some(primaries), Some(fallbacks), Some(durable)] =
         ["acked", "primaries", "fallbacks", "durable"].map(number)
     else {
-        return html! {};
+        return html! {
+            @match params.form.get("done") {
+                Some("written") => p class="notice good" role="status" { strong { "Acknowledged" } },
+                Some("nothing") => p class="notice" role="status" { "There was nothing to change, so nothing was written." },
+                _ => {},
+            }
+        };
     };
     html! {
         div class="notice good" role="status" {

@@ -8,11 +8,14 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderValue, StatusCode};
 use maud::{DOCTYPE, Markup, html};
+use stator_core::access::Permission;
+use stator_core::membership::admin::{MemberState, MemberStatus};
 use stator_core::protocol::request::Outcome;
 
 use super::content::Content;
-use super::format;
 use super::page::{Page, TABS};
+use super::{format, survey};
+use crate::access::Resource;
 use crate::http::api_state::ApiState;
 use crate::http::problem::Problem;
 
@@ -23,6 +26,9 @@ const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; i
 
 /// The maximum displayed length of an error, which may echo a form field as large as an object.
 const MAX_DETAIL_CHARS: usize = 4096;
+
+/// The maximum number of other nodes that a page links to when its own node doesn't respond.
+const MAX_OTHER_CONSOLES: usize = 12;
 
 /// Adds the security headers that every console response carries.
 pub(super) fn add_security_headers(headers: &mut HeaderMap) {
@@ -50,17 +56,23 @@ pub(super) fn see_other(url: &str) -> Response {
     response
 }
 
-pub(super) fn render_page(api: &ApiState, page: &Page, content: &Content) -> Markup {
-    let events = page.events_url();
+pub(super) async fn render_page(api: &ApiState, page: &Page, content: &Content) -> Markup {
+    let events = page.events_url().map(|url| url + &content.events_query);
+    let stale_notice = if events.is_some() {
+        stale_notice(api).await
+    } else {
+        html! {}
+    };
     frame(
         api,
         page.path(),
         &content.title,
         events.as_deref(),
         &html! {
+            (stale_notice)
             @for block in &content.blocks {
                 @match block.live_id {
-                    Some(name) => div id=(name) { (block.content) },
+                    Some(name) => div id=(name) class="updated" { (block.content) },
                     None => (block.content),
                 }
             }
@@ -68,13 +80,65 @@ pub(super) fn render_page(api: &ApiState, page: &Page, content: &Content) -> Mar
     )
 }
 
+/// Renders the notices that the script shows while the page gets no updates. By then, this node can't be asked for
+/// the addresses of the others.
+async fn stale_notice(api: &ApiState) -> Markup {
+    let mut others = Vec::new();
+    if api.backend.allows(&[Permission::Monitor], Resource::Cluster)
+        && let Ok(cluster) = survey::cluster(api).await
+    {
+        others = cluster.members;
+    }
+    others.retain(|member| {
+        member.id != api.backend.me()
+            && matches!(member.state, MemberState::Up | MemberState::Down)
+            && !member.addresses.http.is_empty()
+    });
+    others.sort_by_key(|member| member.state != MemberState::Up);
+    others.truncate(MAX_OTHER_CONSOLES);
+    html! {
+        div id="lost" class="notice bad" role="alert" hidden {
+            strong { "No updates from " (api.backend.name()) " since " time {} }
+            p { "This page shows the cluster as it was then. The node may be down, or you may be cut off or signed out." }
+            @if !others.is_empty() {
+                p { "Other consoles: " @for member in &others { a href=(console_url(api, member)) { (member.name) } " " } }
+            }
+        }
+        p id="paused" class="notice" hidden { "Paused: this page shows the cluster as it was at " time {} "." }
+    }
+}
+
+pub(super) fn console_url(api: &ApiState, member: &MemberStatus) -> String {
+    format!("{}://{}/console", api.config.tls.scheme(), member.addresses.http)
+}
+
+/// Renders a page without live updates, under the tab of `page`.
+pub(super) fn static_page(
+    api: &ApiState,
+    page: &Page,
+    status: StatusCode,
+    title: &str,
+    content: &Markup,
+) -> Response {
+    response(status, &frame(api, page.path(), title, None, content))
+}
+
 /// Renders an error page for a failed page load or form submission.
 pub(super) fn error_page(api: &ApiState, page: &Page, problem: &Problem) -> Response {
+    let back = html! { p { a href={ "/console/" (page.path()) } { "Back" } } };
+    error_page_with(api, page, problem, &back)
+}
+
+/// Like [`error_page`], with `way_out` below the error.
+pub(super) fn error_page_with(
+    api: &ApiState,
+    page: &Page,
+    problem: &Problem,
+    way_out: &Markup,
+) -> Response {
     let status = StatusCode::from_u16(problem.status());
-    let content =
-        html! { (error_notice(problem)) p { a href={ "/console/" (page.path()) } { "Back" } } };
-    let page = frame(api, page.path(), problem.title(), None, &content);
-    response(status.expect("problem kinds have valid status codes"), &page)
+    let status = status.expect("problem kinds have valid status codes");
+    static_page(api, page, status, problem.title(), &html! { (error_notice(problem)) (way_out) })
 }
 
 pub(super) fn error_notice(problem: &Problem) -> Markup {

@@ -101,7 +101,7 @@ fn card(api: &ApiState, survey: &Survey, members: &[MemberStatus], node: &Survey
                 dd class="addresses" {
                     "peers " (member.addresses.peer)
                     @if !member.addresses.http.is_empty() {
-                        ", HTTP " a href={ (api.config.tls.scheme()) "://" (member.addresses.http) "/console" } { (member.addresses.http) }
+                        ", HTTP " a href=(super::layout::console_url(api, member)) { (member.addresses.http) }
                     }
                     @if !member.addresses.resp.is_empty() { ", Redis " (member.addresses.resp) }
                 }

@@ -113,6 +113,10 @@ pub(in crate::http) fn metadata(headers: &HeaderMap) -> Result<Metadata, Problem
         user: user_metadata(headers)?,
         expires_at: None,
     };
+    check_metadata_size(&metadata).map(|()| metadata)
+}
+
+pub(in crate::http) fn check_metadata_size(metadata: &Metadata) -> Result<(), Problem> {
     let user_bytes =
         metadata.user.iter().map(|(name, text)| name.len() + text.len()).sum::<usize>();
     let size = metadata.content_type.len() + user_bytes;
@@ -123,7 +127,7 @@ pub(in crate::http) fn metadata(headers: &HeaderMap) -> Result<Metadata, Problem
         );
         return Err(Problem::new(kind::METADATA_TOO_LARGE, detail));
     }
-    Ok(metadata)
+    Ok(())
 }
 
 fn content_type(headers: &HeaderMap) -> Result<Bytes, Problem> {
