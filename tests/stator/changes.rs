@@ -117,6 +117,7 @@ fn position_skips_old_changes_and_expires_with_logs() {
 
     node.kill();
     node.lose_store();
+    assert_success(&node.cli(&["accept-loss", "--data", node.data.to_str().expect("plain")]));
     node.start(&[]);
     node.wait_ready();
     let output = node.cli(&["watch", "carts", "eu/", "--once", "--since", position.trim()]);

@@ -4,10 +4,8 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::harness::{
-    Cluster, Node, Redis, Request, assert_success, json, run, stderr, wait_until,
+    Cluster, Node, Redis, Request, SECRET, assert_success, json, run, stderr, wait_until,
 };
-
-const SECRET: &str = "correct horse battery staple";
 
 /// Runs a command as the operator. Its arguments have no spaces.
 fn cli(node: &Node, line: &str) -> std::process::Output {

@@ -33,6 +33,8 @@ pub(crate) const TEST_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The partitions of a test cluster. With the default of 1,024, a dev build spends seconds on each pass over them.
 pub(crate) const PARTITIONS: usize = if cfg!(debug_assertions) { 64 } else { 256 };
+/// A cluster secret that passes for one from `stator secret`.
+pub(crate) const SECRET: &str = "q7Vh0xKc3mZt-Ry9LwEu2NfB_8sJdPa5GiXo1TkMe6Y";
 
 /// Sets a stop flag on drop, so that scoped threads end even if the test panics.
 pub(crate) struct StopGuard<'a>(pub(crate) &'a AtomicBool);

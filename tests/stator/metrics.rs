@@ -246,7 +246,9 @@ fn slow_log_has_request_id_and_timings() {
     let fields = &line["fields"];
     assert_eq!((&fields["message"], &line["level"]), (&"a slow request".into(), &"WARN".into()));
     assert_eq!((&fields["door"], &fields["operation"]), (&"http".into(), &"put".into()));
-    assert_eq!((&fields["key"], &fields["outcome"]), (&"slow/heavy".into(), &"done".into()));
+    let key = fields["key"].as_str().expect("a text");
+    assert!(key.starts_with("slow/#") && !key.contains("heavy"), "{line}");
+    assert_eq!(fields["outcome"], "done");
     let ms = |name: &str| fields[name].as_u64().unwrap_or_else(|| panic!("{name}: {line}"));
     assert!(ms("took_ms") >= ms("at_shard_ms") && ms("took_ms") >= 1, "{line}");
     let page = MetricsPage::scrape(&node);

@@ -120,7 +120,7 @@ fn pods_list_all_peers_and_first_initializes() {
         let config = settings(&["--config", config_path, "--name", pod, "--advertise", pod], &[]);
         let is_founder = config.contains("init = \"true\"");
         assert_eq!(is_founder, pod == "stator-0", "{config}");
-        assert_eq!(config.contains(&format!("zone = {zone:?}")), !zone.is_empty(), "{config}");
+        assert!(config.contains(&format!("zone = {zone:?}")), "{config}");
         let others = (0..6).filter(|k| format!("stator-{k}") != pod);
         let peers: Vec<String> = others.map(|k| format!("stator-{k}.stator.ns.svc:7410")).collect();
         assert!(config.contains(&format!("join = {:?}", peers.join(","))), "{config}");

@@ -15,11 +15,10 @@ use stator_wire::secret::Secret;
 
 use self::native::native_cases;
 use self::requests::{Case, console_cases, http_cases, redis_cases};
-use crate::harness::{Node, Request, path, read};
+use crate::harness::{Node, Request, SECRET, path, read};
 
 const PERMISSIONS: [&str; 8] =
     ["read", "write", "delete", "list", "admin", "monitor", "backup", "cluster"];
-const SECRET: &str = "correct horse battery staple";
 const TABLE_START: &str = "<!-- rights -->\n";
 const TABLE_END: &str = "<!-- /rights -->\n";
 

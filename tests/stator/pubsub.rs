@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use serde_json::json;
 use stator_wire::secret::Secret;
 
-use crate::harness::{Cluster, Node, Redis, Request, assert_success, wait_until};
+use crate::harness::{Cluster, Node, Redis, Request, SECRET, assert_success, wait_until};
 
 const MIB: usize = 1 << 20;
 
@@ -115,7 +115,6 @@ fn rate_limited_message_is_not_delivered() {
 
 #[test]
 fn channels_use_key_permissions() {
-    const SECRET: &str = "a secret that only this test of channels has";
     let dir = tempfile::tempdir().expect("a temporary directory");
     let (config, secret) = (dir.path().join("stator.toml"), dir.path().join("secret"));
     std::fs::write(&secret, SECRET).expect("writable");

@@ -146,10 +146,14 @@ fn live_import_resumes_after_disconnect() {
     let (_dir, node) = Node::standalone(&[]);
     let strings: BTreeMap<_, _> =
         (0..100).map(|number| (format!("key {number}"), format!("value {number}"))).collect();
-    let url = format!("redis://mia:secret@{}/2", spawn_redis(strings.clone()));
-    let import = ["import", "b", &url, "--json"];
+    let url = format!("redis://mia@{}/2", spawn_redis(strings.clone()));
+    let import = || {
+        let mut command = node.cli_command(&["import", "b", &url, "--json"]);
+        command.env("REDISCLI_AUTH", "secret");
+        crate::harness::run(command)
+    };
 
-    let first = node.cli(&import);
+    let first = import();
     let errors = stderr(&first);
     assert_eq!(first.status.code(), Some(1), "{errors}");
     assert!(
@@ -160,7 +164,7 @@ fn live_import_resumes_after_disconnect() {
     let stored_count = json(&first)["objects"].as_u64().expect("a number");
     assert!((1..100).contains(&stored_count), "{stored_count}");
 
-    let last = std::iter::repeat_with(|| node.cli(&import))
+    let last = std::iter::repeat_with(import)
         .take(5)
         .find(|output| !stderr(output).contains("was lost"))
         .expect("the server allows more commands each time");

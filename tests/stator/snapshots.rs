@@ -191,20 +191,15 @@ fn loss_cannot_be_acknowledged_while_owner_recovers() {
 }
 
 #[test]
-fn only_single_node_on_disk_reports_its_lost_store() {
-    for (engine, expected) in [("disk", "Degraded"), ("memory", "Healthy")] {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let mut node = Node::new(dir.path(), "n1").with_flags(&["--engine", engine]);
-        node.start(&["--init"]);
-        node.wait_ready();
-        node.kill();
-        if engine == "disk" {
-            node.lose_store();
-        }
-        node.start(&[]);
-        node.wait_ready();
-        wait_until(expected, || {
-            stdout(&node.cli(&["cluster", "status"])).starts_with(expected).then_some(())
-        });
-    }
+fn single_node_in_memory_restarts_empty_and_healthy() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut node = Node::new(dir.path(), "n1").with_flags(&["--engine", "memory"]);
+    node.start(&["--init"]);
+    node.wait_ready();
+    node.kill();
+    node.start(&[]);
+    node.wait_ready();
+    wait_until("it is healthy", || {
+        stdout(&node.cli(&["cluster", "status"])).starts_with("Healthy").then_some(())
+    });
 }

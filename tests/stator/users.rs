@@ -9,7 +9,7 @@ use serde_json::Value;
 use stator_wire::secret::{ClientKey, Secret};
 
 use crate::harness::{
-    Cluster, Node, Redis, Request, assert_success, read, run, stderr, wait_until,
+    Cluster, Node, Redis, Request, SECRET, assert_success, read, run, stderr, wait_until,
 };
 
 /// Creates a file with the password shared by all test users.
@@ -94,7 +94,7 @@ fn user_changes_reach_nodes_that_were_down() {
 fn bucket_permissions_suffice_for_bucket_commands() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let secret = dir.path().join("secret");
-    std::fs::write(&secret, "correct horse battery staple").expect("writable");
+    std::fs::write(&secret, SECRET).expect("writable");
     std::fs::set_permissions(&secret, Permissions::from_mode(0o600)).expect("it is ours");
     let config = dir.path().join("stator.toml");
     std::fs::write(&config, "secret_file = \"secret\"\n").expect("writable");
@@ -122,7 +122,7 @@ fn bucket_permissions_suffice_for_bucket_commands() {
     }
     assert!(!run_as(&node, "app", &["put", "others", "one", "1"]).status.success());
 
-    let secret = Secret::new(*b"correct horse battery staple");
+    let secret = Secret::new(SECRET.as_bytes());
     let native = |arguments: &[&str]| {
         let mut command = node.cli_command(arguments);
         command.env("STATOR_CLIENT_KEY", ClientKey::derive(&secret).expose());

@@ -61,7 +61,7 @@ async fn store_of_another_node_is_refused() {
 }
 
 #[tokio::test]
-async fn stale_store_is_quarantined_and_replaced() {
+async fn stale_store_without_another_replica_is_refused_and_left_in_place() {
     let dir = temp_dir();
     start_ready(disk_config("n1", dir.path())).await.stop().await;
     let (store, copy) = (dir.path().join("store"), dir.path().join("copy"));
@@ -69,10 +69,9 @@ async fn stale_store_is_quarantined_and_replaced() {
     start_ready(disk_config("n1", dir.path())).await.stop().await;
     fs::remove_dir_all(&store).expect("removed");
     fs::rename(&copy, &store).expect("renamed");
-    start_ready(disk_config("n1", dir.path())).await.stop().await;
-    let quarantine_dir = dir.path().join("store.aside-1-0");
-    assert!(quarantine_dir.is_dir(), "the stale store is kept");
-    start_ready(disk_config("n1", dir.path())).await.stop().await;
+    let error = start_error(disk_config("n1", dir.path())).await;
+    assert!(matches!(error, StartError::OnlyStoreLost { .. }), "{error}");
+    assert!(store.is_dir() && !dir.path().join("store.aside-1-0").exists());
 }
 
 #[tokio::test]

@@ -346,6 +346,25 @@ fn encodings_match_golden_file() {
 }
 
 #[test]
+fn facts_of_the_fourth_format_round_trip() {
+    use stator_core::access::{LimitChange, StampedLimits};
+    use stator_core::time::Stamp;
+
+    let moment = |number: usize| (Stamp::from_bits(number as u64 + 1), NodeId::new(1));
+    let name = BucketName::new("carts".into()).expect("a name");
+    let mut bucket = first_sample(clusters::bucket_fact());
+    bucket.last_changes.0 = std::array::from_fn(moment);
+    let mut limits = StampedLimits::UNSET;
+    limits.apply(&[LimitChange::Requests(Some(7))], moment(1));
+    let ring = Ring { awaits_members: true, ..first_sample(clusters::ring()) };
+    let mut facts = Facts { ring: Some(ring.into()), ..Facts::default() };
+    facts.buckets.insert(name.clone(), bucket);
+    facts.access.limits.insert(name, limits);
+    facts.change.restored = RingVersion(7);
+    Golden::default().add_sample("fourth format", facts, encode_facts, decode_facts);
+}
+
+#[test]
 fn cancellation_round_trips() {
     for lost in [vec![], vec![Partition::new(0)]] {
         let cancellation = Some(Cancellation { lost: lost.into_iter().collect() });
