@@ -21,7 +21,9 @@ pub(super) async fn run(command: UserCommand) -> CommandResult {
             } else {
                 list(&document.users)?;
                 if !document.enforced {
-                    anstream::eprintln!("note: there are no users, so everybody may do everything");
+                    anstream::eprintln!(
+                        "note: there are no users, so clients on loopback may do everything"
+                    );
                 }
             }
             return Ok(Exit::Success);

@@ -43,6 +43,7 @@ mod pubsub;
 mod pubsub_peers;
 mod reader_slots;
 mod request_tag;
+mod resolver;
 mod restore;
 mod salvage;
 mod scrubber;

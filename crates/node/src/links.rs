@@ -14,7 +14,6 @@ mod distant;
 mod handshake;
 mod incoming;
 mod outbound;
-mod resolver;
 mod trunk;
 
 use std::collections::BTreeMap;
@@ -36,7 +35,6 @@ pub(crate) use dialer::{LinkEvent, OnEvent, is_expulsion};
 pub(crate) use handshake::{AcceptedConnection, ConnectError, DialledConnection, accept, dial};
 pub(crate) use incoming::{Decoder, Incoming};
 pub(crate) use outbound::SendError;
-pub(crate) use resolver::Resolver;
 pub(crate) use trunk::Trunks;
 
 use self::dialer::{ActiveConnection, Dialer};

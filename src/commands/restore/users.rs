@@ -94,7 +94,7 @@ impl Users {
         let danger = if self.merged.is_enforced() {
             ""
         } else {
-            ". Without users, everybody can read the objects"
+            ". Without users, any client on loopback can read the objects"
         };
         (!changed.is_empty()).then(|| {
             format!(
@@ -138,7 +138,7 @@ async fn require_all_members(client: &Client) -> Result<(), Failure> {
 pub(super) async fn partial_restore_warning(client: &Client, backup: &Backup) -> Option<String> {
     let was_protected = decode(&backup.users).ok()?.is_enforced();
     (was_protected && !client.users().await.ok()?.enforced).then(|| {
-        "the backup has users, but this cluster has none, so everybody can read the objects: create users, or restore everything".to_owned()
+        "the backup has users, but this cluster has none, so any client on loopback can read the objects: create users, or restore everything".to_owned()
     })
 }
 

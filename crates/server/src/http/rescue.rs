@@ -4,7 +4,8 @@ use axum::extract::Request;
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use http::{Method, StatusCode};
-use stator_client::RescueRequest;
+use serde_json::Value;
+use stator_client::{LeftoversDocument, RescueRequest};
 use stator_core::access::Permission;
 use stator_core::membership::admin::AdminRequest;
 use stator_core::protocol::query::Query;
@@ -25,6 +26,7 @@ const MEMORY_PER_BYTE: usize = 16;
 const MAX_RESERVED_BYTES: usize = MAX_REQUEST_BYTES / 2;
 /// The largest row in base64, with room for its name.
 const MAX_BODY_BYTES: usize = RescueRequest::MAX_ROW_BYTES / 3 * 4 + (1 << 20);
+const MAX_REPORT_BYTES: usize = 4096;
 
 /// `POST /v1/cluster/rescue`.
 pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
@@ -60,6 +62,27 @@ pub(super) async fn record_restore(api: SharedApi, request: Request) -> HandlerR
     }
     QueryParams::parse(Target::from_request(&request).query, &[])?;
     api.administer(AdminRequest::RecordRestore, ADMIN_TIMEOUT).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// `POST /v1/node/leftovers`.
+pub(super) async fn report_leftovers(api: SharedApi, request: Request) -> HandlerResult {
+    if request.method() != Method::POST {
+        return Err(Problem::method_not_allowed(request.method(), "POST"));
+    }
+    QueryParams::parse(Target::from_request(&request).query, &[])?;
+    let (parts, mut content) = request.into_parts();
+    let document = body::read_json(&api, &parts.headers, &mut content).await?;
+    let report: LeftoversDocument = serde_json::from_value(Value::Object(document))
+        .map_err(|error| Problem::new(kind::BODY_MALFORMED, error.to_string()))?;
+    // The status prints them to terminals.
+    let is_printable =
+        |text: &String| text.len() <= MAX_REPORT_BYTES && !text.contains(char::is_control);
+    if ![&report.node, &report.summary].into_iter().all(is_printable) {
+        let detail = format!("node and summary must be lines of at most {MAX_REPORT_BYTES} bytes");
+        return Err(Problem::new(kind::BODY_MALFORMED, detail));
+    }
+    api.leftovers.insert(report);
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 

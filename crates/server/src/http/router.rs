@@ -21,9 +21,8 @@ use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::request_headers::RareHeaders;
 use crate::http::sign_in::Peer;
 use crate::http::{
-    backup, batch, body, bucket, changes, cluster, console, deadline, health, kv, leftovers,
-    locate, metrics, ndjson, node, openapi, replica, rescue, sign_in, staleness, stored, top,
-    users,
+    backup, batch, body, bucket, changes, cluster, console, deadline, health, kv, locate, metrics,
+    ndjson, node, openapi, replica, rescue, sign_in, staleness, stored, top, users,
 };
 use crate::input::Arrival;
 use crate::memory::{ResponseMemory, Workspace};
@@ -83,7 +82,7 @@ fn routes() -> Vec<(&'static [&'static str], AccessRule, Handler)> {
         (&["/v1/node"], MONITOR, offloaded(node::handle)),
         (&["/v1/node/acknowledge-loss"], CLUSTER, offloaded(node::acknowledge_loss)),
         (&["/v1/node/pause-collection"], CLUSTER, offloaded(rescue::pause_collection)),
-        (&["/v1/node/leftovers"], CLUSTER, offloaded(leftovers::handle)),
+        (&["/v1/node/leftovers"], CLUSTER, offloaded(rescue::report_leftovers)),
         (&["/v1/node/history"], MONITOR, offloaded(node::history::handle)),
         (&["/v1/node/stored"], SIGNED_IN, offloaded(stored::part)),
         (&["/v1/replica/", "/v1/replica/{*name}"], SIGNED_IN, offloaded(replica::handle)),

@@ -321,6 +321,7 @@ fn list() -> OperationBuilder {
     let list = with_query_params(list, listing::PARAMS).response("200", lines);
     let extra_errors: &[Kind] = &[
         kind::CURSOR_INVALID,
+        kind::HTTP_VERSION,
         kind::OLD_NODES,
         kind::BUCKET_EMPTY,
         kind::PATH_MALFORMED,

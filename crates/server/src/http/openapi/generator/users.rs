@@ -14,23 +14,26 @@ const CHANGE: &[Kind] = &[kind::USER_INVALID, kind::LOCKED_OUT, kind::OLD_NODES]
 
 /// `/v1/users`.
 pub(super) fn users() -> PathItems {
-    let list = operation("users", "All users.", "Without users, everybody may do everything.")
-        .response(
-            "200",
-            document(
-                "The users, by name.",
-                "Users",
-                json!({ "enforced": true, "users": [example()] }),
-            ),
-        );
+    let list = operation(
+        "users",
+        "All users.",
+        "Without users, only a port on loopback lets everybody do everything.",
+    )
+    .response(
+        "200",
+        document("The users, by name.", "Users", json!({ "enforced": true, "users": [example()] })),
+    );
     let mut item = parts::get_and_head(
         "listUsers",
         with_problems(list, Intent::Read, &[PARAMS, ADMINISTRATION]),
     );
-    let remove =
-        operation("users", "Removes all users.", "From then on, everybody may do everything.")
-            .operation_id(Some("removeAllUsers"))
-            .response("204", removed());
+    let remove = operation(
+        "users",
+        "Removes all users.",
+        "From then on, a port on loopback lets everybody do everything.",
+    )
+    .operation_id(Some("removeAllUsers"))
+    .response("204", removed());
     let remove = with_problems(remove, Intent::Write, &[PARAMS, ADMINISTRATION]);
     item.merge_operations(PathItem::new(HttpMethod::Delete, remove));
     vec![("/v1/users", item)]

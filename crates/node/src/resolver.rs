@@ -39,7 +39,7 @@ impl Resolver {
     }
 
     /// The addresses of `host:port`.
-    pub(super) async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
+    pub(crate) async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
         if let Ok(address) = address.parse() {
             return Ok(vec![address]);
         }
