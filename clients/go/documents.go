@@ -20,6 +20,7 @@ const (
 	escapePrefix   = "base64:"
 	// A map's field may be a map, whose fields can't be collections.
 	maxFieldDepth = 1
+	maxDecimals   = 18
 )
 
 var reservedNames = []string{"$min", "$max", "$distinct", "$sketch", "$scores"}
@@ -79,16 +80,19 @@ func convertAll(names []string, convert func(string) string) []string {
 	return converted
 }
 
-// encodeNumber is for a counter, which keeps 18 decimals.
+// encodeNumber refuses a number that a counter would cut.
 func encodeNumber(text string) (json.Number, error) {
 	number := json.Number(text)
 	if _, err := json.Marshal(number); err != nil || text == "" {
 		return "", invalid("%s is not a finite number: store it as text", text)
 	}
+	if parseDecimal(number).exponent < -maxDecimals {
+		return "", invalid("%s has more than %d decimals, which would be cut: round it, or store it as text", text, maxDecimals)
+	}
 	return number, nil
 }
 
-// encodeField refuses a value for which a map has no type.
+// encodeField refuses a value that a map has no type for, or would change.
 func encodeField(field any, depth int) (any, error) {
 	if number, ok := field.(json.Number); ok {
 		return encodeNumber(string(number))
@@ -134,6 +138,10 @@ func encodeSetField(slice reflect.Value) ([]string, error) {
 			return nil, invalid("a slice in a map is a set of strings: convert its members, or store it as JSON text")
 		}
 		members[i] = member.String()
+		if i > 0 && members[i-1] >= members[i] {
+			const advice = "apply slices.Sort and slices.Compact, or store it as JSON text"
+			return nil, invalid("a slice in a map is a set, so it would lose its order or its duplicates: %s", advice)
+		}
 	}
 	return convertAll(members, escape), nil
 }

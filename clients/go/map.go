@@ -36,8 +36,8 @@ func (m *Map) Field(ctx context.Context, name string) (any, error) {
 	return decodeField(document)
 }
 
-// Set replaces these fields, and keeps the others. A value is a string, a bool, a number (cut to 18 decimals),
-// a slice of strings (a set), or a map of the first three. Any other is refused with [ErrInvalid].
+// Set replaces these fields, and keeps the others. A value is a string, a bool, a number with up to 18 decimals,
+// a sorted slice of distinct strings (a set), or a map of the first three. Any other is refused with [ErrInvalid].
 func (m *Map) Set(ctx context.Context, fields map[string]any) error {
 	if len(fields) == 0 {
 		return nil

@@ -131,11 +131,29 @@ def test_an_update_keeps_the_numbers_that_it_does_not_touch(node, db, name):
     assert "0.12345678901234567890123" in node.cli("get", name, "price")
 
 
-def test_a_map_stores_lists_as_sets_and_numbers_with_18_decimals(db, name):
-    fields = db.map(name, "map")
-    fields.set({"list": "old", "dict": "old"})
-    fields.set({"tags": ["b", "a", "b"], "rate": 1 / 3000, "tiny": 1e-30, "list": [], "dict": {}})
-    assert fields.get() == {"tags": ["a", "b"], "rate": 0.000333333333333333, "tiny": 0}
+@pytest.mark.parametrize("prefix", ["", "strong."])
+def test_a_field_is_kept_or_refused(db, name, prefix):
+    fields = db.map(prefix + name, "map")
+    # Members are ordered by their bytes: not by UTF-16, and not as they are escaped.
+    tags = ["B", "a", "base64:x", "base65", "\uffff", "\U00010000"]
+    kept = {"tags": tags, "tiny": 1e-18, "inner": {"rate": 0.000333333333333333}}
+    fields.set(kept | {"list": "old", "dict": "old"})
+    fields.set({"list": [], "dict": {}})
+    for members in (["b", "a"], ["tea", "tea"], tags[::-1][:2]):
+        with pytest.raises(ValueError, match="would lose its order or its duplicates"):
+            fields.set({"new": 1, "tags": members})
+    for number in (1e-19, -1 / 3000, 1.2345678901234567e-10, 5e-324):
+        for value in (number, {"rate": number}):
+            with pytest.raises(ValueError, match=r"more than 18 decimals.*round it"):
+                fields.set({"new": 1, "inner": value})
+    assert fields.get() == kept
+
+
+def test_an_increment_of_a_score_is_not_cut(db, name):
+    scores = db.sorted_set(name, "scores")
+    with pytest.raises(ValueError, match="more than 18 decimals"):
+        scores.add("ann", 1e-20)
+    assert scores.add("ann", 1e-18) == 1e-18
 
 
 def test_updates_of_one_key_take_turns(proxy, proxied, name):

@@ -159,16 +159,17 @@ def test_a_map_keeps_a_field_or_refuses_it(run):
     run(r"""
         const map = db.exactMap(name, "map");
         const rate = new stator.PreciseNumber("1.123456789012345678");
+        const tooPrecise = new stator.PreciseNumber("1.0000000000000000001");
         const kept = { ["__proto__"]: { ["__proto__"]: "a" }, id: 2n ** 62n + 1n, rate, tiny: 1e-18 };
         await map.set({ ...kept, tags: new Set(["b", "a"]), large: 2 ** 60, list: ["\uffff", "\u{10000}"] });
-        for (const id of [new Date(), NaN, Infinity, null, undefined, [1], Buffer.of(1)]) {
+        for (const id of [new Date(), NaN, Infinity, null, undefined, [1], Buffer.of(1), tooPrecise]) {
           await assert.rejects(map.set({ id }), TypeError);
         }
         const expected = { ...kept, tags: ["a", "b"], large: 2n ** 60n, list: ["\uffff", "\u{10000}"] };
         assert.deepEqual(await map.get(), expected);
         assert.deepEqual((await map.page()).members, expected);
         assert.equal(await db.map(name, "other").add("__proto__", 2), 2);
-        await assert.rejects(db.sortedSet(name, "scores").set({ ann: NaN }), TypeError);
+        for (const ann of [NaN, 2n ** 60n + 1n]) await assert.rejects(db.sortedSet(name, "z").set({ ann }), TypeError);
     """)
 
 

@@ -1,7 +1,7 @@
 // Typed values as JSON, and collections that arrive in pages.
 
 import { PrecisionError } from "./errors.js";
-import { asNumber, parse, PreciseNumber, printsAs, tagOf } from "./json.js";
+import { asNumber, decimalOf, parse, PreciseNumber, printsAs, tagOf } from "./json.js";
 import { wellFormed } from "./unicode.js";
 import type { Sibling } from "./values.js";
 
@@ -22,6 +22,7 @@ export interface Current {
 
 export const MEDIA_TYPE = "application/vnd.stator+json";
 const ESCAPE = "base64:";
+const MAX_DECIMALS = 18;
 const RESERVED = ["$min", "$max", "$distinct", "$sketch", "$scores"];
 const BRACKETS = { set: ["[", "]"], "sorted set": ['{"$scores":{', "}}"], map: ["{", "}"] } as const;
 
@@ -71,9 +72,13 @@ export function convertFields<F>(fields: Record<string, ExactField>, convert: (f
   return Object.fromEntries(Object.entries(fields).map(([name, field]) => [name, convert(field)]));
 }
 
-/** For a counter, which keeps 18 decimals. */
+/** Refuses a number that a counter would cut. */
 export function encodeNumber(number: number | PreciseNumber): number | PreciseNumber {
   if (!Number.isFinite(number.valueOf())) throw new TypeError(`${String(number)} is not a finite number: store it as text`);
+  if (decimalOf(String(number)).exponent < -MAX_DECIMALS) {
+    const advice = "round it, or store it as text";
+    throw new TypeError(`${String(number)} has more than ${MAX_DECIMALS} decimals, which would be cut: ${advice}`);
+  }
   // The shortest text of a large double isn't its exact value.
   return typeof number === "number" && Math.abs(number) > Number.MAX_SAFE_INTEGER ? asNumber(BigInt(number)) : number;
 }
@@ -86,7 +91,7 @@ export function entriesOf<T>(members: Readonly<Record<string, T>> | ReadonlyMap<
   throw new TypeError(`a value of type ${tag} has no named members: pass an object or a Map`);
 }
 
-/** Refuses a value for which a map has no type. */
+/** Refuses a value that a map has no type for, or would change. */
 export function encodeField(value: unknown): unknown {
   if (typeof value === "string") return escape(value);
   if (typeof value === "boolean") return value;
@@ -101,12 +106,25 @@ export function encodeField(value: unknown): unknown {
   if (tag !== "Array" && tag !== "Set") {
     throw new TypeError(`a field can't hold a value of type ${tag}: convert it to a string, a number, a Set or an object`);
   }
-  return Array.from(value as Iterable<unknown>, escape);
+  const members = Array.from(value as Iterable<unknown>, escape);
+  if (tag === "Array" && !isAscending(members.map(bytesOf))) {
+    const advice = "pass a Set, or store it as JSON text";
+    throw new TypeError(`an array in a map is a set, so it would lose its order or its duplicates: ${advice}`);
+  }
+  return members;
+}
+
+function isAscending(members: Buffer[]): boolean {
+  return members.every((member, index) => (members[index + 1]?.compare(member) ?? 1) > 0);
 }
 
 /** JSON has no number for an infinite score. */
 export function writeScore(score: number): number | string {
   if (Number.isNaN(score)) throw new TypeError("NaN can't be a score: use a number");
+  // Plain JavaScript may pass a bigint.
+  if (typeof score === "bigint" && BigInt(Number(score)) !== score) {
+    throw new TypeError(`a score is a double, so ${String(score)} would be rounded: use a smaller number, or convert it yourself`);
+  }
   return Number.isFinite(score) ? score : String(score).replace("Infinity", "inf");
 }
 

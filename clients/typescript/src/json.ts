@@ -26,7 +26,7 @@ export class PreciseNumber extends Number {
 }
 
 /** The magnitude of a number in JSON, as `digits` times ten to the `exponent`, without needless zeros. */
-function decimalOf(text: string): { digits: string; exponent: number } {
+export function decimalOf(text: string): { digits: string; exponent: number } {
   const [, whole = "", fraction = "", power = "0"] = NUMBER.exec(text) ?? [];
   const padded = (whole + fraction).replace(/^0+/, "");
   let end = padded.length;

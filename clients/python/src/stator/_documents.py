@@ -5,6 +5,8 @@ import math
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
+from decimal import Decimal
+from itertools import pairwise
 from typing import Any, Literal, TypeAlias
 
 from . import _json
@@ -16,6 +18,7 @@ Kind: TypeAlias = Literal["set", "map", "sorted set"]
 
 MEDIA_TYPE = "application/vnd.stator+json"
 ESCAPE = "base64:"
+MAX_DECIMALS = 18
 RESERVED = ("$min", "$max", "$distinct", "$sketch", "$scores")
 BRACKETS: dict[Kind, tuple[bytes, bytes]] = {
     "set": (b"[", b"]"),
@@ -30,7 +33,7 @@ def escape(text: str) -> str:
     is_plain = not text.startswith(ESCAPE) and text not in RESERVED and text.encode(errors="replace").decode() == text
     if is_plain:
         return text
-    raw = text.encode(errors="surrogateescape")
+    raw = _bytes_of(text)
     if raw.decode(errors="surrogateescape") != text:
         raise ValueError(f"{text!r} would be read back as other characters: remove its surrogates")
     return ESCAPE + b64encode(raw).decode()
@@ -49,18 +52,27 @@ def convert(value: Any, text: Callable[[str], str]) -> Any:
 
 
 def encode_number(number: float) -> float:
-    """For a counter, which keeps 18 decimals."""
+    """Refuses a number that a counter would cut."""
     if isinstance(number, bool) or not isinstance(number, int | float):
         raise TypeError(f"{number!r} is not a number")
-    if type(number) is float and number.is_integer():
-        return int(number)  # The shortest text of a float beyond 2^53 is another whole number.
+    if isinstance(number, int):
+        return number
     if not math.isfinite(number):
         raise ValueError(f"{number} is not a finite number: store it as text")
+    if number.is_integer() and not isinstance(number, _json.Precise):
+        return int(number)  # The shortest text of a float beyond 2^53 is another whole number.
+    text = number.text if isinstance(number, _json.Precise) else repr(float(number))
+    _, digits, exponent = Decimal(text).as_tuple()
+    excess = -int(exponent) - MAX_DECIMALS
+    if excess > 0 and any(digits[-excess:]):
+        raise ValueError(
+            f"{text} has more than {MAX_DECIMALS} decimals, which would be cut: round it, or store it as text"
+        )
     return number
 
 
 def encode_field(value: object) -> object:
-    """Refuses a value for which a map has no type."""
+    """Refuses a value that a map has no type for, or would change."""
     if isinstance(value, str):
         return escape(value)
     if isinstance(value, int | float):
@@ -69,7 +81,15 @@ def encode_field(value: object) -> object:
         raise TypeError(f"a field can't hold {value!r}: convert it to a string, a number, a set or a dict")
     if isinstance(value, Mapping):
         return {escape(name): encode_field(field) for name, field in value.items()}
-    return [escape(member) for member in value]
+    members = [escape(member) for member in value]
+    if isinstance(value, list | tuple) and not all(a < b for a, b in pairwise(map(_bytes_of, value))):
+        advice = "pass a set, or store it as JSON text"
+        raise ValueError(f"a list in a map is a set, so it would lose its order or its duplicates: {advice}")
+    return members
+
+
+def _bytes_of(text: str) -> bytes:
+    return text.encode(errors="surrogateescape")
 
 
 def kind_of(document: bytes) -> Kind | None:
@@ -106,7 +126,7 @@ class Assembly:
         whole = self._start + b",".join(self._parts) + self._end
         if self.line["paged"] == "set":
             # In the order of a set that is read at once.
-            names = sorted(json.loads(whole), key=lambda name: unescape(name).encode(errors="surrogateescape"))
+            names = sorted(json.loads(whole), key=lambda name: _bytes_of(unescape(name)))
             whole = json.dumps(names, ensure_ascii=False, separators=(",", ":")).encode()
         filled = {"value": b64encode(whole)}
         return [value | filled if value["value"] is None else value for value in self.line["values"]]

@@ -250,6 +250,10 @@ def _bounds(min: float | None, max: float | None, exclude_min: bool, exclude_max
 def _encode_score(score: float) -> float | str:
     if math.isnan(score):
         raise ValueError(f"{score} can't be a score: use a number")
+    if isinstance(score, int) and float(score) != score:
+        raise ValueError(
+            f"a score is a float, so {score} would be rounded: use a smaller number, or convert it yourself"
+        )
     # JSON has no number for an infinite score.
     return score if math.isfinite(score) else str(score)
 
