@@ -1,6 +1,7 @@
 package stator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -73,7 +74,7 @@ func (b *Bucket[T]) GetEntry(ctx context.Context, key string) (Entry[T], error) 
 	default:
 		document.Siblings = []sibling{{Value: result.body, ExpiresAt: result.header.Get("Stator-Expires")}}
 		document.Siblings[0].ContentType = result.header.Get("Content-Type")
-		document.Siblings[0].Meta.Type = Kind(result.header.Get("Stator-Meta-Type"))
+		document.Siblings[0].Meta = metaOf(result.header)
 	}
 	return b.newEntry(key, document.Siblings, result.header.Get("Stator-Context"), result.header.Get("Etag")), nil
 }
@@ -118,7 +119,8 @@ func (b *Bucket[T]) Expire(ctx context.Context, key string, ttl time.Duration) (
 // change gets the zero value and false. If change fails, Update returns its error and writes nothing.
 //
 // In a strong bucket this is atomic, and change runs again if another write came first. A client's updates of one
-// key take turns, so change must not update the same key. The value keeps its expiry unless [TTL] is given.
+// key take turns, so change must not update the same key. The value keeps its metadata, and its expiry unless
+// [TTL] is given.
 //
 // If the stored JSON has a field or digits that T can't hold, Update fails with [ErrDecode] rather than drop them.
 // A map, set or sorted set fails with [ErrRefused].
@@ -150,11 +152,15 @@ func (b *Bucket[T]) Update(
 			return zero, err
 		}
 		// A codec with this content type writes typed values itself.
-		if entry.kind != "" && !strings.HasPrefix(strings.ToLower(b.codec.ContentType), typedMediaType) {
+		if kind := entry.collection(); kind != "" && !strings.HasPrefix(strings.ToLower(b.codec.ContentType), typedMediaType) {
 			const advice = "use the operations of that type, or replace it with Put"
-			refusal := newError(ErrRefused, "an update would turn the %s %q into a plain value: %s", entry.kind, key, advice)
+			refusal := newError(ErrRefused, "an update would turn the %s %q into a plain value: %s", kind, key, advice)
 			refusal.Code = "wrong-type"
 			return zero, refusal
+		}
+		replacing, err := entry.replacedWith(collected)
+		if err != nil {
+			return zero, err
 		}
 		value, err := entry.valueToUpdate(collected)
 		if err != nil {
@@ -163,7 +169,6 @@ func (b *Bucket[T]) Update(
 		if value, err = change(value, entry.Exists()); err != nil {
 			return zero, err
 		}
-		replacing := entry.replacedWith(collected)
 		if _, err = b.put(ctx, key, value, replacing); err == nil {
 			turn.complete()
 			return value, nil
@@ -196,10 +201,15 @@ func (e Entry[T]) valueToUpdate(options writeOptions) (value T, err error) {
 	return value, nil
 }
 
-// replacedWith returns the options for a put that replaces the entry's values and keeps their expiry.
-func (e Entry[T]) replacedWith(options writeOptions) writeOptions {
+// replacedWith returns the options for a put that replaces the entry's values and keeps their metadata and expiry.
+func (e Entry[T]) replacedWith(options writeOptions) (writeOptions, error) {
+	inherited, err := e.inheritedHeaders()
+	if err != nil {
+		return options, err
+	}
+	maps.Copy(inherited, options.headers)
+	options.headers = inherited
 	options.contextOf = func(string) string { return e.Context }
-	options.headers = maps.Clone(options.headers)
 	if options.ttlSeconds == 0 && e.Exists() {
 		options.headers["stator-keep-expiry"] = "true"
 		options.headers["stator-expires"] = "never"
@@ -207,7 +217,7 @@ func (e Entry[T]) replacedWith(options writeOptions) writeOptions {
 			options.headers["stator-expires"] = e.Expires.Format(time.RFC3339Nano)
 		}
 	}
-	return options
+	return options, nil
 }
 
 func (b *Bucket[T]) put(ctx context.Context, key string, value T, options writeOptions) (uint64, error) {
@@ -239,7 +249,7 @@ func (b *Bucket[T]) write(ctx context.Context, method, key string, body []byte, 
 	}
 	req.needsID = isStrong(b.name)
 	if method == http.MethodPut {
-		req.headers["content-type"] = b.codec.ContentType
+		req.headers["content-type"] = cmp.Or(req.headers["content-type"], b.codec.ContentType)
 	}
 	// Without a context, a second delete would remove values written since the first.
 	req.isUnrepeatable = method == http.MethodDelete && !isStrong(b.name) && causalContext == ""

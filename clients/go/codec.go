@@ -6,6 +6,12 @@ import (
 	"unicode/utf8"
 )
 
+const (
+	jsonMediaType  = "application/json"
+	textMediaType  = "text/plain; charset=utf-8"
+	bytesMediaType = "application/octet-stream"
+)
+
 // A Codec converts the values of a bucket to and from bytes.
 type Codec[T any] struct {
 	ContentType string
@@ -22,7 +28,7 @@ var errNotUTF8 = errors.New("it has text that isn't valid UTF-8")
 // `any` are a json.Number, and text that isn't valid Unicode is an error.
 func JSON[T any]() Codec[T] {
 	return Codec[T]{
-		ContentType: "application/json",
+		ContentType: jsonMediaType,
 		// A pointer makes the value addressable, so that methods with pointer receivers apply in both directions.
 		Encode: func(value T) ([]byte, error) { return encodeJSON(&value) },
 		Decode: func(document []byte) (value T, err error) {
@@ -36,7 +42,7 @@ func JSON[T any]() Codec[T] {
 // Text returns the codec for UTF-8 text.
 func Text() Codec[string] {
 	return Codec[string]{
-		ContentType: "text/plain; charset=utf-8",
+		ContentType: textMediaType,
 		Encode: func(text string) ([]byte, error) {
 			if !utf8.ValidString(text) {
 				return nil, errNotUTF8
@@ -56,7 +62,7 @@ func Text() Codec[string] {
 func Bytes() Codec[[]byte] {
 	// net/http may still read a body after a cancelled request has returned.
 	clone := func(data []byte) ([]byte, error) { return bytes.Clone(data), nil }
-	return Codec[[]byte]{ContentType: "application/octet-stream", Encode: clone, Decode: clone}
+	return Codec[[]byte]{ContentType: bytesMediaType, Encode: clone, Decode: clone}
 }
 
 var errIncompleteCodec = invalid("a codec needs a ContentType, Encode and Decode")

@@ -20,8 +20,8 @@ type Entry[T any] struct {
 
 	codec Codec[T]
 	merge func([]T) T
-	// kind is the type of the map, set or sorted set among the siblings, if there is one.
-	kind Kind
+	// siblings are those of Raw.
+	siblings []sibling
 }
 
 // Exists reports whether the key has a value.
@@ -71,7 +71,7 @@ type sibling struct {
 	Value       []byte
 	Deleted     bool
 	ContentType string `json:"content_type"`
-	Meta        struct{ Type Kind }
+	Meta        map[string]string
 	// Times have a fixed width, so they sort as text.
 	WrittenAt string `json:"written_at"`
 	ExpiresAt string `json:"expires_at"`
@@ -87,12 +87,10 @@ func (b *Bucket[T]) newEntry(key string, siblings []sibling, context, etag strin
 	entry := Entry[T]{Key: key, Context: context, codec: b.codec, merge: b.merge}
 	live := slices.DeleteFunc(slices.Clone(siblings), func(s sibling) bool { return s.Deleted })
 	slices.SortStableFunc(live, func(x, y sibling) int { return strings.Compare(x.WrittenAt, y.WrittenAt) })
+	entry.siblings = live
 	allExpire := true
 	for _, s := range live {
 		entry.Raw = append(entry.Raw, s.Value)
-		if s.ContentType == typedMediaType && slices.Contains([]Kind{KindMap, KindSet, KindSortedSet}, s.Meta.Type) {
-			entry.kind = s.Meta.Type
-		}
 		expires := parseExpiry(s.ExpiresAt)
 		allExpire = allExpire && !expires.IsZero()
 		if expires.After(entry.Expires) {

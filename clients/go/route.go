@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 )
@@ -226,8 +227,8 @@ func (r *route) sendTo(ctx context.Context, to object, parameters query, req req
 // send tries the nodes in turn until one decides, a retry is unsafe, or the time is over.
 func (r *route) send(ctx context.Context, req request, timeout time.Duration) (response, error) {
 	for name, value := range req.headers {
-		if !isPrintableASCII(value) {
-			return response{}, invalid("%q can't be sent as the header %s: use printable ASCII", value, name)
+		if strings.ContainsFunc(value, func(r rune) bool { return r < ' ' && r != '\t' || r == '\x7f' }) {
+			return response{}, invalid("%q can't be sent as the header %s: remove its control characters", value, name)
 		}
 	}
 	attempts := r.newAttempts(ctx, timeout)

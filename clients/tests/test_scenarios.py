@@ -113,6 +113,55 @@ def test_update_keeps_the_expiry(db, name, prefix):
     assert bucket.get("key").expires > expires
 
 
+def store(node, bucket, body, content_type=b"application/json", **meta):
+    """Writes to the key `key` without a context, as another program would."""
+    headers = {"content-type": content_type} | {f"stator-meta-{name}": text for name, text in meta.items()}
+    httpx.put(f"{node.url}/v1/kv/{bucket}/key", content=body, headers=headers, timeout=TIMEOUT).raise_for_status()
+
+
+def metadata(node, bucket):
+    response = httpx.get(f"{node.url}/v1/kv/{bucket}/key", timeout=TIMEOUT).raise_for_status()
+    headers = {name.decode().lower(): text for name, text in response.headers.raw}
+    meta = {name.removeprefix("stator-meta-"): headers[name] for name in headers if name.startswith("stator-meta-")}
+    return headers["content-type"], meta
+
+
+@pytest.mark.parametrize("prefix", ["", "strong."])
+def test_update_keeps_the_metadata(node, db, name, prefix):
+    meta = {"cart": b"AQID", "type": b"set", "empty": b"", "utf8": "gr\u00fcn".encode(), "latin1": b"gr\xfcn\tgelb"}
+    store(node, prefix + name, b"1", b"application/order+json", **meta)
+    for options in ({}, {"ttl": 3600}):
+        db.bucket(prefix + name).update("key", increment, **options)
+        assert metadata(node, prefix + name) == (b"application/order+json", meta)
+    assert db.bucket(prefix + name).get("key").value == 3
+
+
+def test_update_merges_the_metadata_of_siblings(node, db, name):
+    store(node, name, b'["a"]', b"application/old+json", first="gr\u00fcn".encode(), both=b"old")
+    store(node, name, b'["b"]', b"application/new+json", second=b"2", both=b"new")
+    newest = db.bucket(name).get("key").values[-1]
+    both = b"new" if newest == ["b"] else b"old"
+    assert db.bucket(name).update("key", unchanged, union) == ["a", "b"]
+    meta = {"first": "gr\u00fcn".encode(), "second": b"2", "both": both}
+    assert metadata(node, name) == (b"application/%s+json" % both, meta)
+    store(node, name, b'["c"]', latin1=b"gr\xfcn")
+    with pytest.raises(stator.RefusedError, match="isn't UTF-8"):
+        db.bucket(name).update("key", unchanged, union)
+    assert len(db.bucket(name).get("key").values) == 2
+
+
+def test_update_replaces_a_content_type_that_no_longer_applies(node, db, name):
+    latin1 = b"application/json; charset=ISO-8859-1"
+    store(node, name, b"1", latin1)
+    db.bucket(name, codec=stator.BYTES).update("key", unchanged)
+    assert metadata(node, name) == (latin1, {})
+    db.bucket(name).update("key", unchanged)
+    assert metadata(node, name) == (b"application/json", {})
+    db.counter(f"{name}-typed", "key").add(1)
+    db.bucket(f"{name}-typed").update("key", increment)
+    assert metadata(node, f"{name}-typed") == (b"application/json", {})
+
+
 @pytest.mark.parametrize("prefix", ["", "strong."])
 def test_expire_renews_only_a_value_that_exists(db, name, prefix):
     bucket = db.bucket(prefix + name)

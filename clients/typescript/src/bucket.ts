@@ -13,6 +13,7 @@ import {
   type MemberEvent,
 } from "./feed.js";
 import { deletion, list, type ListedEntry, type ListedKey, type ListedLine, type ListOptions } from "./listing.js";
+import { inherited, metadataOf, refuseCollection } from "./metadata.js";
 import { decodeProperties, encodeProperties, type Properties, type PropertyChanges } from "./properties.js";
 import type { Queues } from "./queues.js";
 import { pause, percentEncode, type Query, type Route, target } from "./route.js";
@@ -60,21 +61,6 @@ export interface PutManyOptions extends DeleteManyOptions, TtlOptions {}
 
 function ttlHeader(ttl: number | undefined): Headers {
   return ttl === undefined ? {} : { "stator-ttl": String(ttl) };
-}
-
-/** Throws if a read has found a map, set or sorted set, alone or among siblings. */
-function refuseCollection(key: string, { status, headers, body }: Response): void {
-  const values = status === 300
-    ? (JSON.parse(body.toString()) as { siblings: Sibling[] }).siblings
-    : [{ content_type: headers["content-type"], meta: { type: headers["stator-meta-type"] } }];
-  for (const value of values) {
-    const kind = value.meta?.type ?? "";
-    if (value.content_type === MEDIA_TYPE && ["map", "set", "sorted set"].includes(kind)) {
-      const advice = "use the operations of that type, or replace it with put";
-      const message = `an update would turn the ${kind} '${key}' into a plain value: ${advice}`;
-      throw new RefusedError(message, undefined, "wrong-type");
-    }
-  }
 }
 
 function keyList(keys: Iterable<string>): string[] {
@@ -129,7 +115,8 @@ export class Bucket<T> {
   }
 
   /**
-   * Reads, merges siblings, applies `fn`, and stores and returns its result. Keeps the expiry unless given `ttl`.
+   * Reads, merges siblings, applies `fn`, and stores and returns its result.
+   * It keeps the metadata, and the expiry unless given `ttl`.
    * In a strong bucket this is atomic, and `fn` runs again if another write came first.
    * A client's updates of one key take turns. A map, set or sorted set is refused.
    */
@@ -279,12 +266,14 @@ export class Bucket<T> {
     let deadline: number | undefined;
     for (let attempt = 0; ; attempt++) {
       const response = await this.#read(key);
+      const stored = metadataOf(response);
+      const { contentType } = this.#format.codec;
       // A codec with this content type writes typed values itself.
-      if (!this.#format.codec.contentType.toLowerCase().startsWith(MEDIA_TYPE)) refuseCollection(key, response);
+      if (!contentType.toLowerCase().startsWith(MEDIA_TYPE)) refuseCollection(key, stored);
+      const headers = { ...inherited(key, stored, contentType), ...conditions(undefined, fence), ...ttlHeader(ttl) };
       const entry = this.#decode(key, response, { ...this.#format, merge });
       deadline ??= performance.now() + this.#route.timeoutMs;
       const value = await fn(entry.value);
-      const headers = { ...conditions(undefined, fence), ...ttlHeader(ttl) };
       if (ttl === undefined && entry.raw.length > 0) {
         headers["stator-expires"] = entry.expires ?? "never";
         headers["stator-keep-expiry"] = "true";
@@ -354,7 +343,7 @@ export class Bucket<T> {
   }
 
   async #storeBytes(key: string, body: Uint8Array, context: string | undefined, headers: Headers): Promise<number> {
-    const typed = { ...headers, "content-type": this.#format.codec.contentType };
+    const typed = { "content-type": this.#format.codec.contentType, ...headers };
     const response = await this.#write("PUT", key, context, typed, body);
     return isStrong(this.name) ? versionOf(response) : 0;
   }

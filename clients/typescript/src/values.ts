@@ -61,7 +61,7 @@ export interface Sibling {
   /** In base64 if it is text. */
   value: string | Buffer | null;
   content_type?: string | null;
-  meta?: { type?: string };
+  meta?: Record<string, string>;
   written_at: string;
   expires_at?: string;
   deleted?: boolean;
@@ -104,9 +104,13 @@ export class Entry<T> {
   }
 }
 
+/** The siblings that have a value, oldest first. */
+export function liveSiblings(siblings: Sibling[]): Sibling[] {
+  return siblings.filter(({ deleted }) => !deleted).sort((a, b) => Date.parse(a.written_at) - Date.parse(b.written_at));
+}
+
 export function entryOf<T>(format: Format<T>, key: string, siblings: Sibling[], context: string, version = 0): Entry<T> {
-  const live = siblings.filter(({ deleted }) => !deleted);
-  live.sort((a, b) => Date.parse(a.written_at) - Date.parse(b.written_at));
+  const live = liveSiblings(siblings);
   const expiries = live.map((sibling) => sibling.expires_at);
   const raw = live.map(({ value }) => (Buffer.isBuffer(value) ? value : Buffer.from(value ?? "", "base64")));
   return new Entry(format, key, raw, context, version, expiries.every(Boolean) ? expiries.sort().at(-1) : undefined);

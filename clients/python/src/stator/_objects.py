@@ -9,7 +9,7 @@ from itertools import count
 from typing import Any, Generic, Literal, TypedDict, TypeVar, Unpack
 from urllib.parse import quote
 
-from . import _batch
+from . import _batch, _metadata
 from ._documents import MEDIA_TYPE, Assembly, kind_of
 from ._duration import Duration, ttl_of
 from ._listing import ListedEntry, Listing, Range
@@ -67,19 +67,6 @@ def version_of(response: Response) -> int:
 def _version(etag: str) -> int:
     tag = etag.removeprefix("W/").strip('"')
     return int(tag) if tag.isdigit() else 0
-
-
-def _refuse_collection(key: str, response: Response) -> None:
-    """Raises if a read has found a map, set or sorted set, alone or among siblings."""
-    types = [(response.headers.get("content-type"), response.headers.get("stator-meta-type"))]
-    if response.status == 300:
-        values = json.loads(response.body)["siblings"]
-        types = [(value.get("content_type"), value.get("meta", {}).get("type")) for value in values]
-    for content_type, kind in types:
-        if content_type == MEDIA_TYPE and kind in ("map", "set", "sorted set"):
-            advice = "use the operations of that type, or replace it with put"
-            message = f"an update would turn the {kind} {key!r} into a plain value: {advice}"
-            raise RefusedError(message, code="wrong-type")
 
 
 def _key_list(keys: Iterable[str]) -> list[str]:
@@ -151,21 +138,22 @@ class BucketSteps(Generic[T]):
         ttl: Duration | None = None,
         fence: int | None = None,
     ) -> Steps[T]:
-        """Reads, merges siblings, applies `fn`, and stores and returns its result. Keeps the expiry unless given `ttl`.
+        """Reads, merges siblings, applies `fn`, and stores and returns its result.
 
-        In a strong bucket this is atomic, and `fn` runs again if another write came first. A client's updates of
-        one key take turns. A map, set or sorted set is refused.
+        It keeps the metadata, and the expiry unless given `ttl`. In a strong bucket this is atomic, and `fn` runs again
+        if another write came first. A client's updates of one key take turns. A map, set or sorted set is refused.
         """
         deadline = time.monotonic() + self._route.timeout
         attempts = count()
         while True:
             response = yield from self._read(key)
+            stored = _metadata.read(response)
             # A codec with this content type writes typed values itself.
             if not self._codec.content_type.lower().startswith(MEDIA_TYPE):
-                _refuse_collection(key, response)
+                _metadata.refuse_collection(key, stored)
+            headers = _metadata.inherited(key, stored, self._codec.content_type) | conditions(None, fence)
             entry = self._decode(key, response)
             value = fn(replace(entry, _merge=merge or self._merge).value)
-            headers = conditions(None, fence)
             if ttl is not None:
                 headers["stator-ttl"] = str(ttl_of(ttl))
             elif entry.raw:
@@ -264,7 +252,7 @@ class BucketSteps(Generic[T]):
         return self._route.send(Request("GET", self._target(key), {"accept": "application/json"}))
 
     def _store(self, key: str, value: T, context: str | None, headers: dict[str, str]) -> Steps[int]:
-        headers = headers | {"content-type": self._codec.content_type}
+        headers = {"content-type": self._codec.content_type} | headers
         response = yield from self._write("PUT", key, context, headers, self._codec.encode(value))
         return version_of(response) if is_strong(self.name) else 0
 

@@ -20,6 +20,8 @@ MAX_IN_FLIGHT = 16
 MAX_IDLE_CONNECTIONS = 64
 MAX_IDLE_TIME = 20.0
 """Nodes close a connection after 60 s."""
+HEADER_ENCODING = "latin-1"
+"""One character for each byte, so that an update can send any metadata back."""
 
 
 class BaseDriver:
@@ -91,6 +93,7 @@ class Operation(Generic[T]):
             self.value = stop.value
 
     def receive(self, response: httpx.Response) -> None:
+        response.headers.encoding = HEADER_ENCODING
         self._result = Response(response.status_code, response.headers, response.content)
 
     def fail(self, failure: NoResponse) -> None:
@@ -102,7 +105,7 @@ def arguments(send: Send) -> dict[str, Any]:
     return {
         "method": request.method,
         "url": send.node + request.target,
-        "headers": request.headers,
+        "headers": {name: text.encode(HEADER_ENCODING) for name, text in request.headers.items()},
         "content": request.body,
         "timeout": httpx.Timeout(send.timeout, connect=send.connect_timeout),
     }
