@@ -52,12 +52,12 @@ func New(options Options) (*Client, error) {
 		return nil, err
 	}
 	scheme, _, _ := strings.Cut(seeds[0], ":")
-	config, err := options.tlsConfig(scheme)
+	certificates, err := options.certificates(scheme)
 	if err != nil {
 		return nil, err
 	}
 	lifetime, cancel := context.WithCancel(context.Background())
-	transport := newTransport(lifetime, authorization, config)
+	transport := newTransport(lifetime, authorization, certificates)
 	route := &route{
 		nodes:          newNodes(seeds, options.DisableDiscovery),
 		timeout:        min(cmp.Or(options.Timeout, defaultTimeout), maxTimeout),

@@ -2,8 +2,6 @@ package stator
 
 import (
 	"cmp"
-	"crypto/tls"
-	"crypto/x509"
 	"encoding/base64"
 	"net/url"
 	"os"
@@ -102,35 +100,4 @@ func secret(given, variable string) (string, error) {
 		return text, nil
 	}
 	return readFirstLine(file)
-}
-
-func (o Options) tlsConfig(scheme string) (*tls.Config, error) {
-	config := &tls.Config{MinVersion: tls.VersionTLS12}
-	if scheme != "https" {
-		return config, nil
-	}
-	if file := cmp.Or(o.CACert, os.Getenv("STATOR_CACERT")); file != "" {
-		pem, err := readPEM(file)
-		if err != nil {
-			return nil, err
-		}
-		config.RootCAs = x509.NewCertPool()
-		if !config.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, invalid("%s must hold the CA's certificate as PEM", file)
-		}
-	}
-	if certFile := cmp.Or(o.Cert, os.Getenv("STATOR_CERT")); certFile != "" {
-		keyFile := cmp.Or(o.CertKey, os.Getenv("STATOR_CERT_KEY"), certFile)
-		cert, certErr := readPEM(certFile)
-		key, keyErr := readPEM(keyFile)
-		if err := cmp.Or(certErr, keyErr); err != nil {
-			return nil, err
-		}
-		pair, err := tls.X509KeyPair(cert, key)
-		if err != nil {
-			return nil, invalid("%s and %s must hold a certificate and its unencrypted key as PEM", certFile, keyFile)
-		}
-		config.Certificates = []tls.Certificate{pair}
-	}
-	return config, nil
 }

@@ -30,14 +30,17 @@ type transport struct {
 	authorization string
 }
 
-func newTransport(lifetime context.Context, authorization string, config *tls.Config) *transport {
+func newTransport(lifetime context.Context, authorization string, certificates *certificates) *transport {
+	dialTLS := func(ctx context.Context, network, address string) (net.Conn, error) {
+		return (&tls.Dialer{Config: certificates.current()}).DialContext(ctx, network, address)
+	}
 	return &transport{
 		lifetime:      lifetime,
 		authorization: authorization,
 		// Custom dialers also turn off HTTP/2, whose rules for resending differ.
 		pool: &http.Transport{
 			DialContext:         endingWithAttempt((&net.Dialer{}).DialContext),
-			DialTLSContext:      endingWithAttempt((&tls.Dialer{Config: config}).DialContext),
+			DialTLSContext:      endingWithAttempt(dialTLS),
 			MaxIdleConnsPerHost: maxIdleConnectionsPerNode,
 			IdleConnTimeout:     maxIdleTime,
 			DisableCompression:  true,

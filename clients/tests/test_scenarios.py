@@ -7,6 +7,8 @@ import contextlib
 import itertools
 import json
 import re
+import shutil
+import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -16,7 +18,7 @@ import httpx
 import pytest
 
 import stator
-from nodes import TIMEOUT, cluster, eventually, free_address
+from nodes import BINARY, TIMEOUT, cluster, eventually, free_address
 
 FAST = TIMEOUT / 20
 """A step of the clock with which a client gives up after a few attempts, each of which has ample time."""
@@ -545,6 +547,29 @@ def test_certificates(language, secure, tmp_path, name):
     with pytest.raises(stator.UnavailableError):
         language.connect(**options | {"cert": None, "cert_key": None}).bucket("carts").get(name)
     assert secure.node.cli("get", "carts", name) == "1"
+
+
+def test_renewed_certificates_are_read_again(languages, tmp_path):
+    old, new, live = (tmp_path / folder for folder in ("old", "new", "live"))
+    for folder, host in itertools.product((old, new), ("127.0.0.1", "shop")):
+        subprocess.run([BINARY, "cert", host, "--dir", folder], check=True, capture_output=True)
+    shutil.copytree(old, live)
+    ca, cert, key = (str(live / file) for file in ("ca.pem", "shop.pem", "shop-key.pem"))
+    flags = ["--tls", "required", "--tls-client-ca", ca]
+    flags += ["--tls-cert", live / "127.0.0.1.pem", "--tls-key", live / "127.0.0.1-key.pem"]
+    env = {"STATOR_CACERT": ca, "STATOR_CERT": cert, "STATOR_CERT_KEY": key}
+    with cluster(tmp_path, 1, *flags, scheme="https", env=env) as (node,):
+        clients = [language.connect(node.url, env=env) for language in languages.values()]
+        # Halfway through a renewal, the files don't match, so the old ones still count.
+        shutil.copy(new / "shop.pem", cert)
+        for db in clients:
+            db.counter("strong.renewals", "key").add(1)
+        # With another CA, the node and the clients accept only each other's new files.
+        node.kill()
+        shutil.copytree(new, live, dirs_exist_ok=True)
+        node.start()
+        node.await_members(1)
+        assert [db.counter("strong.renewals", "key").get() for db in clients] == [len(clients)] * len(clients)
 
 
 def test_variables(language, secure, name):

@@ -1,9 +1,6 @@
-// Endpoints, credentials and certificates, from options or from the command line's variables.
+// Endpoints and credentials, from options or from the command line's variables.
 
-import { X509Certificate } from "node:crypto";
-import { createSecureContext, type SecureContext } from "node:tls";
-
-import { firstLine, pem } from "./credential-file.js";
+import { firstLine } from "./credential-file.js";
 
 const DEFAULT_ENDPOINT = "http://127.0.0.1:7411";
 
@@ -26,7 +23,7 @@ export interface ClientOptions {
   regionConfirms?: number | "quorum" | "all";
 }
 
-function variable(name: string): string | undefined {
+export function variable(name: string): string | undefined {
   return process.env[name] === "" ? undefined : process.env[name];
 }
 
@@ -64,25 +61,4 @@ export function credentials(options: ClientOptions): Record<string, string> {
     throw new TypeError("the token must be one line of ASCII, as printed by `stator user add --token`");
   }
   return token ? { authorization: `Bearer ${token}` } : {};
-}
-
-export function secureContext(options: ClientOptions): SecureContext {
-  const caPath = options.cacert || variable("STATOR_CACERT");
-  const ca = caPath && pem(caPath);
-  try {
-    // Node.js would ignore anything but a certificate.
-    if (ca !== undefined) new X509Certificate(ca);
-  } catch (cause) {
-    throw new TypeError(`${caPath ?? ""} must hold the CA's certificate as PEM`, { cause });
-  }
-  const certPath = options.cert || variable("STATOR_CERT");
-  if (!certPath) return createSecureContext({ ca });
-  const keyPath = options.certKey || (variable("STATOR_CERT_KEY") ?? certPath);
-  // It would also ignore an empty file.
-  const [cert, key] = [certPath, keyPath].map((path) => `${pem(path)}\n`);
-  try {
-    return createSecureContext({ ca, cert, key });
-  } catch (cause) {
-    throw new TypeError(`${certPath} and ${keyPath} must hold a certificate and its unencrypted key as PEM`, { cause });
-  }
 }

@@ -5,8 +5,9 @@ import https from "node:https";
 import type { Socket } from "node:net";
 
 import { ClosedError } from "./errors.js";
-import { type ClientOptions, credentials, secureContext } from "./settings.js";
+import { type ClientOptions, credentials } from "./settings.js";
 import { MAX_DELAY_MS } from "./timers.js";
+import { RenewingAgent } from "./tls.js";
 
 /** Nodes close a connection after 60 s. */
 const MAX_IDLE_MS = 20_000;
@@ -91,8 +92,8 @@ export class Transport {
 
   constructor(options: ClientOptions, encrypted: boolean) {
     this.#protocol = encrypted ? https : http;
-    const tls = encrypted && { secureContext: secureContext(options) };
-    this.#agent = new this.#protocol.Agent({ keepAlive: true, timeout: MAX_IDLE_MS, ...tls });
+    const pooling = { keepAlive: true, timeout: MAX_IDLE_MS };
+    this.#agent = encrypted ? new RenewingAgent(options, pooling) : new http.Agent(pooling);
     this.#credentials = credentials(options);
   }
 

@@ -1,12 +1,8 @@
-"""Endpoints, credentials and certificates, from arguments or from the command line's variables."""
+"""Endpoints and credentials, from arguments or from the command line's variables."""
 
 import os
-import ssl
 from base64 import b64encode
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
-from pathlib import Path
-from tempfile import TemporaryDirectory
+from collections.abc import Iterable, Sequence
 from typing import Literal, TypedDict
 from urllib.parse import urlsplit
 
@@ -68,36 +64,3 @@ def headers(options: Options) -> dict[str, str]:
 def _secret(variable: str) -> str:
     text, file = os.environ.get(variable, ""), os.environ.get(f"{variable}_FILE")
     return _credential_file.first_line(file) if file and not text else text
-
-
-def tls(options: Options, scheme: str) -> ssl.SSLContext:
-    if scheme != "https":
-        # Never used; loading the system's CAs is slow.
-        return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    cacert = options.get("cacert") or os.environ.get("STATOR_CACERT")
-    try:
-        # Empty data would select the system's CAs.
-        context = ssl.create_default_context(cadata=_credential_file.pem(cacert).decode() + "\n" if cacert else None)
-    except ssl.SSLError as error:
-        raise ValueError(f"{cacert} must hold the CA's certificate as PEM") from error
-    if cert := options.get("cert") or os.environ.get("STATOR_CERT"):
-        key = options.get("cert_key") or os.environ.get("STATOR_CERT_KEY") or cert
-        try:
-            with _plain_pem(cert) as cert_file, _plain_pem(key) as key_file:
-                context.load_cert_chain(cert_file, key_file, password="")
-        except ssl.SSLError as error:
-            raise ValueError(f"{cert} and {key} must hold a certificate and its unencrypted key as PEM") from error
-    return context
-
-
-@contextmanager
-def _plain_pem(path: str) -> Iterator[str]:
-    """The path, or that of a private copy if the file needs decoding: `ssl` loads keys only from files."""
-    pem = _credential_file.pem(path)
-    if pem == _credential_file.read(path):
-        yield path
-        return
-    with TemporaryDirectory() as directory:
-        copy = Path(directory, "copy.pem")
-        copy.write_bytes(pem)
-        yield str(copy)

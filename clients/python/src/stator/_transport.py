@@ -8,7 +8,7 @@ from typing import Any, Generic, TypeVar
 
 import httpx
 
-from . import _settings
+from . import _settings, _tls
 from ._duration import seconds
 from ._route import DEFAULT_TIMEOUT, NoResponse, Response, Route, Send, Sleep, Steps
 from ._types import Writers
@@ -33,7 +33,7 @@ class BaseDriver:
         self.writers = Writers()
         self.httpx_options: dict[str, Any] = {
             "headers": _settings.headers(options),
-            "verify": _settings.tls(options, self.route.scheme),
+            "verify": _tls.context(options, self.route.scheme),
             # Feeds and renewals of locks must never wait for a connection.
             "limits": httpx.Limits(
                 max_connections=None, max_keepalive_connections=MAX_IDLE_CONNECTIONS, keepalive_expiry=MAX_IDLE_TIME
