@@ -18,6 +18,7 @@ import pytest
 
 import stator
 from nodes import TIMEOUT, MockNode, eventually
+from stator._async_lock import CrossLoopLock
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
@@ -156,6 +157,83 @@ def test_cancelled_requests_leave_no_connections(node, name):
 
     before = count_open()
     assert asyncio.run(main()) <= before + 1
+
+
+@pytest.fixture
+def connections(monkeypatch):
+    """The sockets that this test connects. The references keep the garbage collector from closing them."""
+    opened, connect = [], asyncio.SelectorEventLoop.sock_connect
+
+    def record(loop, sock, address):
+        opened.append(sock)
+        return connect(loop, sock, address)
+
+    monkeypatch.setattr(asyncio.SelectorEventLoop, "sock_connect", record)
+    return opened
+
+
+def are_closed(sockets):
+    return bool(sockets) and all(sock.fileno() == -1 for sock in sockets)
+
+
+def test_each_event_loop_has_connections_that_end_with_it(node, name, connections):
+    db = stator.AsyncClient(node.url, timeout=TIMEOUT)
+
+    async def task():
+        # More than may run at once, so that some wait for a semaphore.
+        await asyncio.gather(*(db.counter(name, "counter").add(1) for _ in range(10)))
+        await asyncio.gather(*(db.bucket(name).update("key", lambda count: (count or 0) + 1) for _ in range(3)))
+
+    for _ in range(3):
+        asyncio.run(task())
+    with ThreadPoolExecutor(4) as threads:
+        list(threads.map(lambda _: asyncio.run(task()), range(12)))
+    assert asyncio.run(db.counter(name, "counter").get()) == 150
+    assert asyncio.run(db.bucket(name).get("key")).values == [45]
+    assert are_closed(connections) and len(db._driver.pools._by_loop) == 1
+
+
+def test_a_loop_that_ends_within_a_request_leaves_no_connection(name, connections):
+    async def main():
+        loop, has_arrived = asyncio.get_running_loop(), asyncio.Event()
+
+        def respond(request):
+            loop.call_soon_threadsafe(has_arrived.set)
+            request.connection.recv(1)
+
+        mock.respond = respond
+        abandoned.append(asyncio.create_task(db.bucket(name).get("key")))
+        await has_arrived.wait()
+
+    with MockNode(None) as mock:
+        db, abandoned = stator.AsyncClient(mock.url, discover=False, timeout=TIMEOUT), []
+        asyncio.run(main())
+        assert are_closed(connections)
+
+
+def test_closing_applies_to_all_event_loops(languages, node, name, connections):
+    db = languages["async"].connect(node.url)
+    db.bucket(name).get("key")
+    asyncio.run(db.inner.close())
+    eventually(lambda: are_closed(connections))
+    for get in (db.bucket(name).get, lambda key: asyncio.run(db.inner.bucket(name).get(key))):
+        with pytest.raises(RuntimeError, match="the client is closed"):
+            get("key")
+
+
+def test_a_cancelled_update_passes_its_turn_on():
+    async def main():
+        lock = CrossLoopLock()
+        await lock.acquire()
+        waiting, handed, last = (asyncio.create_task(lock.acquire()) for _ in range(3))
+        await asyncio.sleep(0)
+        waiting.cancel()
+        await asyncio.wait([waiting])
+        lock.release()
+        handed.cancel()
+        assert await last
+
+    asyncio.run(main())
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")

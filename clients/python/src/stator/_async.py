@@ -7,7 +7,10 @@ from copy import copy
 from functools import wraps
 from typing import Any, Concatenate, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 
-from ._async_pool import Pool
+import httpx
+
+from ._async_lock import CrossLoopLock
+from ._async_pool import Pool, Pools
 from ._client import BaseClient, Handle, LockHandle, TypedHandle
 from ._feed import Event, Feed, MemberEvent
 from ._listing import Deletion, ListedEntry, ListedKey, Range
@@ -16,8 +19,8 @@ from ._objects import BucketSteps, Quorums
 from ._queues import Queues, update_key
 from ._route import Sleep, Steps
 from ._stream import Stream, key_of
-from ._transport import MAX_IN_FLIGHT, BaseDriver, Operation, arguments, on_failure
-from ._types import MAX_INCREMENTS_IN_FLIGHT, CounterSteps, MapSteps, SetSteps, SortedSetSteps, TypedSteps
+from ._transport import BaseDriver, Operation, arguments, on_failure
+from ._types import CounterSteps, MapSteps, SetSteps, SortedSetSteps, TypedSteps
 from ._values import JSON, Codec, Merge
 from .errors import StatorError
 
@@ -44,15 +47,17 @@ def _in_chunks(request: dict[str, Any]) -> dict[str, Any]:
 
 class _Driver(BaseDriver):
     def _open(self) -> None:
-        self.increments = asyncio.Semaphore(MAX_INCREMENTS_IN_FLIGHT)
-        # Excess operations wait here, before their timeout starts.
-        self.operations = asyncio.Semaphore(MAX_IN_FLIGHT)
-        self.pool = Pool(self.httpx_options)
-        self._updates = Queues(asyncio.Lock)
+        self.pools = Pools(lambda: httpx.AsyncClient(**self.httpx_options))
+        self._updates = Queues(CrossLoopLock)
+
+    @property
+    def pool(self) -> Pool:
+        self.check_fork()
+        return self.pools.current()
 
     @property
     def is_closed(self) -> bool:
-        return self.pool.is_closed
+        return self.pools.current().is_closed
 
     @asynccontextmanager
     async def turn(self, key: Hashable) -> AsyncIterator[None]:
@@ -70,14 +75,14 @@ class _Driver(BaseDriver):
                     queue.lock.release()
 
     async def run(self, steps: Steps[T]) -> T:
-        self.check_fork()
+        pool = self.pool
         self.check_open()
         operation = Operation(steps)
         for step in operation:
             if isinstance(step, Sleep):
                 await asyncio.sleep(step.seconds)
             else:
-                with self.attempt(operation.fail), self.pool.lend(step.node) as http:
+                with self.attempt(operation.fail), pool.lend(step.node) as http:
                     try:
                         operation.receive(await http.request(**_in_chunks(arguments(step))))
                     except asyncio.CancelledError:
@@ -106,9 +111,9 @@ def _awaitable(
     async def method(self: S, /, *args: P.args, **kwargs: P.kwargs) -> T:
         assert isinstance(self, Handle)
         driver: _Driver = self._driver
-        driver.check_fork()
+        pool = driver.pool
         turn = driver.turn(update_key(self, args, kwargs)) if queues else nullcontext()
-        async with turn, driver.increments if counts else driver.operations:
+        async with turn, pool.increments if counts else pool.operations:
             return await driver.run(steps(self, *args, **kwargs))
 
     return method
@@ -264,7 +269,7 @@ class AsyncLock(LockHandle[_Driver]):
 
 
 class AsyncClient(BaseClient[_Driver, AsyncCounter, AsyncSet, AsyncMap, AsyncSortedSet, AsyncLock]):
-    """A cluster. The tasks of an event loop can share one client. It takes the same arguments as `Client`."""
+    """A cluster. Tasks can share one client, also across event loops. It takes the same arguments as `Client`."""
 
     _driver_class, _lock_class = _Driver, AsyncLock
     _counter_class, _set_class, _map_class, _sorted_set_class = AsyncCounter, AsyncSet, AsyncMap, AsyncSortedSet
@@ -284,7 +289,7 @@ class AsyncClient(BaseClient[_Driver, AsyncCounter, AsyncSet, AsyncMap, AsyncSor
     async def close(self) -> None:
         self._driver.check_fork()
         self._driver.route.is_closing = True
-        await self._driver.pool.close()
+        await self._driver.pools.close()
 
     async def __aenter__(self) -> Self:
         return self
