@@ -57,9 +57,11 @@ func New(options Options) (*Client, error) {
 		return nil, err
 	}
 	lifetime, cancel := context.WithCancel(context.Background())
-	transport := newTransport(lifetime, authorization, certificates)
+	resolver := newResolver(lifetime, seeds)
+	transport := newTransport(lifetime, authorization, resolver, certificates)
 	route := &route{
 		nodes:          newNodes(seeds, options.DisableDiscovery),
+		resolver:       resolver,
 		timeout:        min(cmp.Or(options.Timeout, defaultTimeout), maxTimeout),
 		scheme:         scheme,
 		discovers:      !options.DisableDiscovery,

@@ -44,6 +44,7 @@ type clusterMember struct{ ID, State, HTTP string }
 // A route finds the nodes of a cluster, and sends requests to them.
 type route struct {
 	nodes          *nodes
+	resolver       *resolver
 	timeout        time.Duration
 	scheme         string
 	discovers      bool
@@ -288,7 +289,9 @@ type attempts struct {
 	expiry      time.Time // Zero if it carried no deadline.
 }
 
+// newAttempts starts the timeout once an endpoint has an address.
 func (r *route) newAttempts(ctx context.Context, timeout time.Duration) *attempts {
+	r.resolver.findSeedAddress(ctx)
 	return &attempts{
 		route:    r,
 		timeout:  timeout,

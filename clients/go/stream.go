@@ -71,6 +71,7 @@ func (s *stream) progressed() { s.failures = 0 }
 // run ends when receive says so, when another attempt won't help, or when none has helped for the client's timeout.
 func (s *stream) run(ctx context.Context) error {
 	route := s.client.route
+	route.resolver.findSeedAddress(ctx)
 	var last *Error
 	for {
 		if cause := route.ended(ctx); cause != nil {

@@ -30,16 +30,27 @@ type transport struct {
 	authorization string
 }
 
-func newTransport(lifetime context.Context, authorization string, certificates *certificates) *transport {
+func newTransport(lifetime context.Context, authorization string, resolver *resolver, certificates *certificates) *transport {
 	dialTLS := func(ctx context.Context, network, address string) (net.Conn, error) {
-		return (&tls.Dialer{Config: certificates.current()}).DialContext(ctx, network, address)
+		conn, err := resolver.dial(ctx, network, address)
+		if err != nil {
+			return nil, err
+		}
+		config := certificates.current().Clone()
+		config.ServerName, _, _ = net.SplitHostPort(address) // The dial has checked it.
+		encrypted := tls.Client(conn, config)
+		if err := encrypted.HandshakeContext(ctx); err != nil {
+			conn.Close()
+			return nil, err
+		}
+		return encrypted, nil
 	}
 	return &transport{
 		lifetime:      lifetime,
 		authorization: authorization,
 		// Custom dialers also turn off HTTP/2, whose rules for resending differ.
 		pool: &http.Transport{
-			DialContext:         endingWithAttempt((&net.Dialer{}).DialContext),
+			DialContext:         endingWithAttempt(resolver.dial),
 			DialTLSContext:      endingWithAttempt(dialTLS),
 			MaxIdleConnsPerHost: maxIdleConnectionsPerNode,
 			IdleConnTimeout:     maxIdleTime,

@@ -7,17 +7,21 @@ import itertools
 import json
 import math
 import os
+import queue
 import signal
+import socket
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta
+from types import SimpleNamespace
 
 import httpx
 import pytest
 
 import stator
 from nodes import TIMEOUT, MockNode, eventually
+from stator import _resolver, _route
 from stator._async_lock import CrossLoopLock
 
 
@@ -264,6 +268,66 @@ def test_a_write_in_flight_is_in_doubt_when_its_client_is_closed(languages, lang
     with MockNode(respond) as mock, pytest.raises(stator.IndeterminateError):
         db = languages[language].connect(mock.url, discover=False)
         db.counter(name, "counter").add(1)
+
+
+@pytest.fixture
+def name_server(monkeypatch):
+    """Gives `stator.test` the addresses that `answer` returns."""
+    server, look_up = SimpleNamespace(answer=None), socket.getaddrinfo
+
+    def getaddrinfo(host, *args, **options):
+        hosts = server.answer() if host in ("stator.test", b"stator.test") else [host]
+        return [entry for host in hosts for entry in look_up(host, *args, **options)]
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    return server
+
+
+@pytest.mark.parametrize("language", ["sync", "async"])
+def test_the_timeout_starts_after_the_first_lookup(languages, language, name_server, monkeypatch):
+    clock = SimpleNamespace(monotonic=lambda: 0, time=time.time)
+    monkeypatch.setattr(_route, "time", clock)
+
+    def answer():
+        clock.monotonic = lambda: 2 * TIMEOUT
+        return ["::1", "127.0.0.1"]  # Nothing listens at the first address.
+
+    name_server.answer, statuses = answer, iter([503, 200])
+    with MockNode(lambda _: (next(statuses), 1)) as mock:
+        db = languages[language].connect(f"stator.test:{mock.server_port}", discover=False)
+        assert db.bucket("b").get("key").value == 1
+
+
+@pytest.mark.parametrize("language", ["sync", "async"])
+def test_a_slow_lookup_leaves_the_last_known_addresses_in_use(languages, language, name_server, monkeypatch):
+    monkeypatch.setattr(_resolver, "MIN_REFRESH_INTERVAL", 0)
+    answers = queue.SimpleQueue()
+    name_server.answer = answers.get
+    answers.put(["127.0.0.1"])
+    with MockNode(lambda _: (200, 1)) as mock:
+        db = languages[language].connect(f"stator.test:{mock.server_port}", discover=False)
+        assert [db.bucket("b").get("key").value for _ in range(3)] == [1, 1, 1]
+    answers.put(["::1"])
+    eventually(lambda: db._driver.resolver.lookup("stator.test").known == ["::1"])
+    answers.put([])
+
+
+def test_a_silent_address_hides_no_other():
+    async def main():
+        async def silent():
+            try:
+                await asyncio.Event().wait()
+            finally:
+                was_cancelled.set()
+
+        async def alive():
+            return "connection"
+
+        was_cancelled = asyncio.Event()
+        assert await _resolver._first_to_connect([silent, alive]) == "connection"
+        await was_cancelled.wait()
+
+    asyncio.run(main())
 
 
 def test_an_update_within_an_update_does_not_wait_for_itself(node, name):

@@ -23,14 +23,14 @@ const connect = (options) => new stator.Client({{ timeoutMs: {TIMEOUT * 1000}, .
 const db = connect();
 
 /** A server in place of a node, and a client of it. */
-async function mock(respond, options) {{
+async function mock(respond, {{ host = "127.0.0.1", ...options }} = {{}}) {{
   const server = http.createServer({{ keepAliveTimeout: 0 }}, (request, response) => {{
     response.setHeader("stator-request-id", "1");
     respond(request, response);
   }});
   server.on("connection", (socket) => socket.unref());
   await once(server.listen(0, "127.0.0.1").unref(), "listening");
-  return connect({{ endpoints: `127.0.0.1:${{server.address().port}}`, discover: false, ...options }});
+  return connect({{ endpoints: `${{host}}:${{server.address().port}}`, discover: false, ...options }});
 }}
 
 /** The timers that are set from now on, until they fire or are cleared. */
@@ -280,6 +280,41 @@ def test_a_socket_is_not_used_after_a_long_pause(run):
         now += 20_001;
         await write();
         assert.ok(sockets.length === 1 && !before.includes(sockets[0]));
+    """)
+
+
+def test_the_timeout_starts_after_the_first_lookup(run):
+    run("""
+        import dns from "node:dns";
+        let [now, requests] = [0, 0];
+        const client = await mock((_, reply) => reply.writeHead(requests++ ? 200 : 503).end("1"), { host: "a.test" });
+        performance.now = () => now;
+        dns.lookup = (_host, _options, answer) => {
+          now = 1e9;
+          // Nothing listens at the first address.
+          setImmediate(answer, null, [{ address: "::1", family: 6 }, { address: "127.0.0.1", family: 4 }]);
+        };
+        assert.equal((await client.bucket(name).get("key")).value, 1);
+    """)
+
+
+def test_a_slow_lookup_leaves_the_last_known_addresses_in_use(run):
+    run("""
+        import dns from "node:dns";
+        import { subscribe } from "node:diagnostics_channel";
+        const client = await mock((_, reply) => reply.setHeader("connection", "close").end("1"), { host: "a.test" });
+        const [lookups, dialled] = [[], []];
+        let now = 0;
+        Date.now = () => (now += 1000);
+        dns.lookup = (_host, _options, answer) => {
+          if (lookups.push(answer) === 1) setImmediate(answer, null, [{ address: "127.0.0.1", family: 4 }]);
+        };
+        for (let count = 0; count < 3; count++) assert.equal((await client.bucket(name).get("key")).value, 1);
+        assert.equal(lookups.length, 2);
+        lookups[1](null, [{ address: "::1", family: 6 }, { address: "127.0.0.1", family: 4 }]);
+        subscribe("net.client.socket", ({ socket }) => socket.on("lookup", (_, address) => dialled.push(address)));
+        await client.bucket(name).get("key");
+        assert.equal(dialled[0], "::1");
     """)
 
 

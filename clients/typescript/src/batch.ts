@@ -86,7 +86,7 @@ async function executeChunk(
 ): Promise<Map<string, Result>> {
   const isWrite = [...pending.values()].some(({ op }) => op !== "get");
   const target = `/v1/batch?${encodeQuery({ ...query, region_confirms: isWrite ? route.regionConfirms : undefined })}`;
-  const attempts = new Attempts(route);
+  const attempts = await Attempts.begin(route);
   const results = new Map<string, Result>();
   do {
     const received: Item[] = [];

@@ -10,6 +10,7 @@ import {
   UnavailableError,
 } from "./errors.js";
 import { Nodes } from "./nodes.js";
+import { Resolver } from "./resolver.js";
 import { Semaphore } from "./semaphore.js";
 import { type ClientOptions, endpoints } from "./settings.js";
 import { idempotencyKey } from "./strong.js";
@@ -132,6 +133,7 @@ export class Route {
   readonly timeoutMs: number;
   readonly regionConfirms: ClientOptions["regionConfirms"];
   readonly nodes: Nodes;
+  readonly resolver: Resolver;
   readonly transport: Transport;
   readonly timers = new Timers();
   /** Excess operations wait here, before their timeout starts. */
@@ -146,10 +148,12 @@ export class Route {
     this.timeoutMs = options.timeoutMs ?? DEFAULT_TIMEOUT_MS;
     if (!(this.timeoutMs > 0 && this.timeoutMs < 2 ** 31)) throw new RangeError("timeoutMs must be between 0 and 2^31");
     this.regionConfirms = options.regionConfirms;
-    this.nodes = new Nodes(endpoints(options), { areMembers: options.discover === false });
+    const seeds = endpoints(options);
+    this.nodes = new Nodes(seeds, { areMembers: options.discover === false });
     this.#scheme = new URL(this.nodes.choose()).protocol;
     this.#nextDiscovery = options.discover === false ? Infinity : 0;
-    this.transport = new Transport(options, this.#scheme === "https:");
+    this.resolver = new Resolver(seeds, this.timers);
+    this.transport = new Transport(options, this.#scheme === "https:", this.resolver.lookup);
   }
 
   /** Names the cluster to a discovered node: through a tunnel, 127.0.0.1:7411 may lead to another one. */
@@ -221,7 +225,7 @@ export class Route {
     if (this.regionConfirms !== undefined && request.method !== "GET" && isOrdinary) {
       request = { ...request, target: `${request.target}&region_confirms=${percentEncode(this.regionConfirms)}` };
     }
-    const attempts = new Attempts(this, timeoutMs);
+    const attempts = await Attempts.begin(this, timeoutMs);
     let doubt: StatorError | undefined;
     for (;;) {
       const result = await attempts.send(request);
@@ -274,7 +278,13 @@ export class Attempts {
   #expiry: number | undefined;
   #settledAt = 0;
 
-  constructor(route: Route, timeoutMs = route.timeoutMs) {
+  /** The timeout starts once an endpoint has an address. */
+  static async begin(route: Route, timeoutMs = route.timeoutMs): Promise<Attempts> {
+    await route.resolver.findSeedAddress();
+    return new Attempts(route, timeoutMs);
+  }
+
+  private constructor(route: Route, timeoutMs: number) {
     this.#route = route;
     this.#timeoutMs = timeoutMs;
     this.#deadline = performance.now() + timeoutMs;

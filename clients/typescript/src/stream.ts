@@ -68,6 +68,7 @@ export async function* stream<L, T>(route: Route, reader: Reader<L, T>): AsyncGe
   const { nodes, timers, transport } = route;
   const { signal } = reader;
   let [node, failures, timeouts, deadline] = ["", 0, 0, 0];
+  await route.resolver.findSeedAddress();
   while (!signal?.aborted) {
     await route.discover();
     await route.probeDueNode(failures > 0);

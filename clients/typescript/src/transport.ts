@@ -2,7 +2,7 @@
 
 import http from "node:http";
 import https from "node:https";
-import type { Socket } from "node:net";
+import type { LookupFunction, Socket } from "node:net";
 
 import { ClosedError } from "./errors.js";
 import { type ClientOptions, credentials } from "./settings.js";
@@ -90,9 +90,9 @@ export class Transport {
   readonly #lastUsed = new WeakMap<Socket, number>();
   #closed = false;
 
-  constructor(options: ClientOptions, encrypted: boolean) {
+  constructor(options: ClientOptions, encrypted: boolean, lookup: LookupFunction) {
     this.#protocol = encrypted ? https : http;
-    const pooling = { keepAlive: true, timeout: MAX_IDLE_MS };
+    const pooling = { keepAlive: true, timeout: MAX_IDLE_MS, lookup };
     this.#agent = encrypted ? new RenewingAgent(options, pooling) : new http.Agent(pooling);
     this.#credentials = credentials(options);
   }

@@ -47,8 +47,12 @@ def _in_chunks(request: dict[str, Any]) -> dict[str, Any]:
 
 class _Driver(BaseDriver):
     def _open(self) -> None:
-        self.pools = Pools(lambda: httpx.AsyncClient(**self.httpx_options))
+        self.pools = Pools(self._new_http)
         self._updates = Queues(CrossLoopLock)
+
+    def _new_http(self) -> httpx.AsyncClient:
+        transport = self.resolver.attach(httpx.AsyncHTTPTransport(**self.transport_options))
+        return httpx.AsyncClient(transport=transport, **self.httpx_options)
 
     @property
     def pool(self) -> Pool:
@@ -77,6 +81,8 @@ class _Driver(BaseDriver):
     async def run(self, steps: Steps[T]) -> T:
         pool = self.pool
         self.check_open()
+        if not self.resolver.has_seed_address:
+            await asyncio.wrap_future(self.resolver.find_seed_address())
         operation = Operation(steps)
         for step in operation:
             if isinstance(step, Sleep):

@@ -30,7 +30,8 @@ T = TypeVar("T")
 class _Driver(BaseDriver):
     def _open(self) -> None:
         self.increments = threading.Semaphore(MAX_INCREMENTS_IN_FLIGHT)
-        self.http = httpx.Client(**self.httpx_options)
+        transport = self.resolver.attach(httpx.HTTPTransport(**self.transport_options))
+        self.http = httpx.Client(transport=transport, **self.httpx_options)
         self._updates = Queues(threading.RLock)
 
     @property
@@ -53,6 +54,8 @@ class _Driver(BaseDriver):
     def run(self, steps: Steps[T]) -> T:
         self.check_fork()
         self.check_open()
+        if not self.resolver.has_seed_address:
+            self.resolver.find_seed_address().result()
         operation = Operation(steps)
         for step in operation:
             if isinstance(step, Sleep):

@@ -10,6 +10,7 @@ import httpx
 
 from . import _settings, _tls
 from ._duration import seconds
+from ._resolver import Resolver
 from ._route import DEFAULT_TIMEOUT, NoResponse, Response, Route, Send, Sleep, Steps
 from ._types import Writers
 
@@ -31,8 +32,8 @@ class BaseDriver:
         timeout, discover = seconds(options.get("timeout", DEFAULT_TIMEOUT)), options.get("discover", True)
         self.route = Route(seeds, timeout, discover=discover, region_confirms=options.get("region_confirms"))
         self.writers = Writers()
-        self.httpx_options: dict[str, Any] = {
-            "headers": _settings.headers(options),
+        self.httpx_options: dict[str, Any] = {"headers": _settings.headers(options), "trust_env": False}
+        self.transport_options: dict[str, Any] = {
             "verify": _tls.context(options, self.route.scheme),
             # Feeds and renewals of locks must never wait for a connection.
             "limits": httpx.Limits(
@@ -40,6 +41,8 @@ class BaseDriver:
             ),
             "trust_env": False,
         }
+        self._seeds = seeds
+        self.resolver = Resolver(seeds)
         self._open()
         self._pid = os.getpid()
 
@@ -48,6 +51,7 @@ class BaseDriver:
         if self._pid != os.getpid():
             self.route.nodes.after_fork()
             self.writers.after_fork()
+            self.resolver = Resolver(self._seeds)
             self._open()
             self._pid = os.getpid()
 
