@@ -1,5 +1,6 @@
 //! The Rust client over HTTP, against real nodes: load balancing, batches and cancellation.
 
+mod certificates;
 mod update;
 
 use std::time::Duration;

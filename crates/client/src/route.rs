@@ -129,6 +129,7 @@ impl Route {
         // Until then, an abandoned attempt may still start.
         let mut in_flight_until = None;
         loop {
+            let lookup = attempts.await_address().await;
             let (node, started_at) = (&attempts.node, Instant::now());
             let remaining = attempts.deadline.saturating_duration_since(started_at);
             let server_timeout = match retry {
@@ -149,9 +150,13 @@ impl Route {
             if retry == RetryPolicy::WithDeadline {
                 call.headers.insert("stator-deadline", node.clock.deadline(lifetime));
             }
-            let result =
-                node.wait_for(&call, &mut Timer::new(share), send_once(node, call.clone())).await;
-            let result = result.unwrap_or_else(|| Err(node.timeout_error(share, call.effect)));
+            let attempt = async {
+                lookup?;
+                let response = send_once(node, call.clone());
+                let result = node.wait_for(&call, &mut Timer::new(share), response).await;
+                result.unwrap_or_else(|| Err(node.timeout_error(share, call.effect)))
+            };
+            let result = attempt.await;
             attempts.record(result.as_ref().err());
             let Err(error) = result else {
                 if let Some(until) = in_flight_until {
@@ -334,6 +339,14 @@ impl Drop for Attempts<'_> {
 }
 
 impl Attempts<'_> {
+    /// Waits for the first lookup of the node's name. If that succeeds, its time doesn't count.
+    async fn await_address(&mut self) -> Result<(), ClientError> {
+        let started_at = Instant::now();
+        self.node.await_address().await?;
+        self.deadline += started_at.elapsed();
+        Ok(())
+    }
+
     /// Records how the current attempt has ended.
     pub(crate) fn record(&mut self, error: Option<&ClientError>) {
         self.is_in_flight = false;

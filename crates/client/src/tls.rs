@@ -1,5 +1,7 @@
 //! Client-side TLS: the trusted CAs and the client certificate.
 
+mod files;
+
 use std::error::Error;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -9,11 +11,17 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore};
 
+use self::files::Files;
 use crate::credential_file;
 
 /// A client's TLS configuration. Cheap to clone.
 #[derive(Clone)]
-pub struct Tls(Arc<ClientConfig>);
+pub struct Tls(Arc<Source>);
+
+enum Source {
+    Fixed(Arc<ClientConfig>),
+    Files(Box<Files>),
+}
 
 /// An error from loading a certificate or private key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -41,13 +49,15 @@ impl Tls {
         Ok(Self::from_roots(roots))
     }
 
-    /// Presents this certificate to nodes that require one. `pem` must also contain the private key.
+    /// Presents this certificate to nodes that require one. `pem` must also contain the private key. The
+    /// result reads no files again: for that, use [`Self::of_files`].
     pub fn with_certificate(self, pem: &[u8]) -> Result<Self, InvalidPem> {
         let pem = credential_file::decode_pem(pem);
         let pem = pem.as_bytes();
         let key = PrivateKeyDer::from_pem_slice(pem)
             .map_err(|_| InvalidPem(missing_key_reason(pem).to_owned()))?;
-        let key = self.0.crypto_provider().key_provider.load_private_key(key).map_err(|_| {
+        let mut config = ClientConfig::clone(&self.to_rustls());
+        let key = config.crypto_provider().key_provider.load_private_key(key).map_err(|_| {
             InvalidPem(
                 "its private key can't be used: use ECDSA with P-256, P-384 or P-521, Ed25519, or RSA \
                  (not RSA-PSS) with at least 2,048 bits"
@@ -65,41 +75,23 @@ impl Tls {
             ),
             error => invalid(error),
         })?;
-        let mut config = ClientConfig::clone(&self.0);
         config.client_auth_cert_resolver = Arc::new(rustls::sign::SingleCertAndKey::from(identity));
-        Ok(Self(Arc::new(config)))
+        Ok(Self::fixed(config))
     }
 
     /// Loads PEM files: the trusted CAs (by default the operating system's), and the client certificate and
-    /// its private key, which may share a file.
+    /// its private key, which may share a file. Each new connection reads them again, so a renewal needs no restart.
     pub fn of_files(
         ca: Option<&Path>,
         certificate: Option<&Path>,
         key: Option<&Path>,
     ) -> Result<Self, InvalidPem> {
-        let read = |path: &Path| {
-            let unreadable =
-                |error| InvalidPem(format!("{} can't be read: {error}", path.display()));
-            credential_file::read_pem(path).map(String::into_bytes).map_err(unreadable)
-        };
-        let with_path =
-            |path: &Path, InvalidPem(reason)| InvalidPem(format!("{}: {reason}", path.display()));
-        let tls = match ca {
-            Some(path) => {
-                Self::of_authorities(&read(path)?).map_err(|error| with_path(path, error))?
-            }
-            None => Self::system(),
-        };
-        let Some(path) = certificate else { return Ok(tls) };
-        let mut pem = read(path)?;
-        if let Some(key) = key {
-            let text = read(key)?;
-            pem.extend(&text);
-            if PrivateKeyDer::from_pem_slice(&pem).is_err() {
-                return Err(with_path(key, InvalidPem(missing_key_reason(&text).to_owned())));
-            }
-        }
-        tls.with_certificate(&pem).map_err(|error| with_path(path, error))
+        let files = Files::open(ca, certificate, key)?;
+        Ok(Self(Arc::new(Source::Files(Box::new(files)))))
+    }
+
+    fn fixed(config: ClientConfig) -> Self {
+        Self(Arc::new(Source::Fixed(Arc::new(config))))
     }
 
     fn from_roots(roots: RootCertStore) -> Self {
@@ -107,7 +99,7 @@ impl Tls {
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("the provider has ciphers for them");
-        Self(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()))
+        Self::fixed(builder.with_root_certificates(roots).with_no_client_auth())
     }
 
     /// A configuration that trusts no CA, for endpoints that don't use TLS.
@@ -115,9 +107,12 @@ impl Tls {
         Self::from_roots(RootCertStore::empty())
     }
 
-    /// Returns the `rustls` configuration, for use with other protocols such as Redis.
+    /// Returns the `rustls` configuration for one new connection, also with other protocols such as Redis.
     pub fn to_rustls(&self) -> Arc<ClientConfig> {
-        Arc::clone(&self.0)
+        match &*self.0 {
+            Source::Fixed(config) => Arc::clone(config),
+            Source::Files(files) => files.current(),
+        }
     }
 }
 

@@ -1,7 +1,9 @@
 //! Sends requests over pooled HTTP/1.1 connections, and classifies failed writes as refused or indeterminate.
 
 mod clock;
+mod connector;
 mod failover;
+pub(crate) mod resolver;
 
 use std::error::Error;
 use std::sync::Arc;
@@ -15,15 +17,12 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy;
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
-use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
 use serde::de::DeserializeOwned;
 
 use self::clock::NodeClock;
+use self::connector::Connector;
 use self::failover::Failover;
 use crate::credentials::Credentials;
 use crate::endpoint::Endpoint;
@@ -33,7 +32,7 @@ use crate::outcome::{Effect, Outcome};
 use crate::path::Query;
 use crate::problem::{Problem, outcome_for_status};
 use crate::timer::{self, Timer};
-use crate::tls::{self, Tls};
+use crate::tls;
 
 /// How long a request may take beyond the server's own time limit.
 const GRACE_PERIOD: Duration = Duration::from_secs(3);
@@ -41,18 +40,6 @@ const GRACE_PERIOD: Duration = Duration::from_secs(3);
 const MIN_UPLOAD_RATE: usize = 64 * 1024;
 /// The slowest rate of an upload that shares its link with others. It applies only if the node is alive.
 const MIN_SHARED_UPLOAD_RATE: usize = 16 * 1024;
-/// How long opening a connection may take.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The idle time before the first TCP keepalive probe. A listing may be silent for a long time, so only
-/// keepalives can detect that the node's machine has vanished.
-const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
-/// The interval between keepalive probes.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// The number of unanswered probes after which the connection is dropped.
-const KEEPALIVE_RETRIES: u32 = 3;
-/// Ends an upload that makes no progress. Otherwise a cancelled one keeps its connection while the node is frozen.
-#[cfg(target_os = "linux")]
-const STALLED_UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The server's default time limit for requests.
 pub(crate) const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -124,7 +111,7 @@ pub(crate) const fn upload_time(bytes: usize) -> Duration {
 /// An HTTP client for a single node. Cheap to clone: clones share the connection pool.
 #[derive(Clone)]
 pub struct Client {
-    http: legacy::Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    http: legacy::Client<Connector, Full<Bytes>>,
     endpoint: Endpoint,
     admin_token: Option<String>,
     /// Set after the first 401 response. From then on, the token is sent with every request.
@@ -139,29 +126,10 @@ pub struct Client {
 impl Client {
     /// Creates a client for the node at `endpoint`, without connecting. Requires a tokio runtime.
     pub fn new(endpoint: Endpoint) -> Self {
-        let mut connector = HttpConnector::new();
-        connector.set_nodelay(true);
-        connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
-        connector.set_keepalive(Some(KEEPALIVE_IDLE));
-        connector.set_keepalive_interval(Some(KEEPALIVE_INTERVAL));
-        connector.set_keepalive_retries(Some(KEEPALIVE_RETRIES));
-        #[cfg(target_os = "linux")]
-        connector.set_tcp_user_timeout(Some(STALLED_UPLOAD_TIMEOUT));
-        connector.enforce_http(false);
-        let tls = endpoint.tls().cloned().unwrap_or_else(Tls::without_roots);
-        let mut builder = HttpsConnectorBuilder::new()
-            .with_tls_config(ClientConfig::clone(&tls.to_rustls()))
-            .https_or_http();
-        if endpoint.address().is_some()
-            && let Ok(name) = ServerName::try_from(endpoint.as_authority().host().to_owned())
-        {
-            builder = builder.with_server_name_resolver(FixedServerNameResolver::new(name));
-        }
-        let connector = builder.enable_http1().wrap_connector(connector);
         let http = legacy::Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(Duration::from_secs(20))
-            .build(connector);
+            .build(Connector::new(&endpoint));
         Self {
             http,
             endpoint,
@@ -282,6 +250,7 @@ impl Client {
                 call.headers.insert("stator-cluster", cluster.clone());
             }
             let fallback_token = self.add_credentials(&mut call.headers)?;
+            self.await_address().await?;
             let response = self.send_once(&call).await?;
             let Some(token) =
                 fallback_token.filter(|_| response.status() == StatusCode::UNAUTHORIZED)
@@ -292,6 +261,17 @@ impl Client {
             self.needs_auth.store(true, Ordering::Relaxed);
             call.headers.insert(AUTHORIZATION, token);
             self.send_once(&call).await
+        })
+    }
+
+    /// Waits for the first lookup of the node's name, which may take longer than any timeout of a request.
+    pub(crate) async fn await_address(&self) -> Result<(), ClientError> {
+        if self.endpoint.address().is_some() {
+            return Ok(());
+        }
+        resolver::await_first(self.endpoint.authority()).await.map_err(|error| {
+            let endpoint = self.endpoint.to_string();
+            ClientError::Unreachable { endpoint, cause: error.to_string() }
         })
     }
 

@@ -20,7 +20,7 @@ use super::topology::Topology;
 use crate::error::ClientError;
 use crate::outcome::Outcome;
 use crate::timer;
-use crate::transport::Client;
+use crate::transport::{Client, resolver};
 
 /// How long one node may take to send its ring.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -181,6 +181,9 @@ impl Discovery {
         address: &str,
         pool: &Pool,
     ) -> Result<Option<Arc<Topology>>, ClientError> {
+        resolver::await_first(address)
+            .await
+            .map_err(|error| dial_error(address, DialError::Unreachable(error.to_string())))?;
         let (link, welcome) = dial(address, None, pool.identity(), FETCH_TIMEOUT)
             .await
             .map_err(|error| dial_error(address, error))?;
@@ -204,6 +207,7 @@ impl Discovery {
 
 /// Fetches the members' native addresses from an HTTP endpoint.
 async fn member_addresses(endpoint: &Client) -> Result<Vec<String>, ClientError> {
+    endpoint.await_address().await?;
     let outcome = Outcome::Refused;
     let members = timer::timeout(FETCH_TIMEOUT, endpoint.members()).await.unwrap_or_else(|_| {
         let endpoint = endpoint.endpoint().to_string();

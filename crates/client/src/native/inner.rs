@@ -96,7 +96,6 @@ impl Inner {
         Box::pin(async move {
             let failure = |error| Failure { error, all_unreachable: false };
             let timeout: Duration = convert::timeout(options).map_err(failure)?;
-            let deadline = Instant::now() + clamp_duration(timeout);
             if self.discovery.is_refresh_due() {
                 self.refresh(None);
             }
@@ -104,6 +103,8 @@ impl Inner {
                 let all_unreachable = matches!(error, ClientError::Unreachable { .. });
                 Failure { error, all_unreachable }
             })?;
+            // A bootstrap has its own timeouts, and may have waited for a slow name server.
+            let deadline = Instant::now() + clamp_duration(timeout);
             let nodes = self.nodes(&topology, key, effect);
             Request { call: request, effect, nodes, deadline, inner: self }.run().await
         })

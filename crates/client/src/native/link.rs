@@ -29,7 +29,7 @@ use tokio::time::timeout;
 use self::driver::Outgoing;
 use crate::credentials::Credentials;
 use crate::timer;
-use crate::transport::upload_time;
+use crate::transport::{resolver, upload_time};
 
 /// The sign-in timeout. Allows for the delay that nodes add when rejecting a wrong password.
 const SIGN_IN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -116,7 +116,8 @@ async fn handshake(
     key: &ClientKey,
 ) -> Result<(TcpStream, ClientEstablished, BytesMut), DialError> {
     let unreachable = |error: std::io::Error| DialError::Unreachable(error.to_string());
-    let mut stream = TcpStream::connect(address).await.map_err(unreachable)?;
+    let addresses = resolver::addresses(address).await.map_err(unreachable)?;
+    let mut stream = TcpStream::connect(&*addresses).await.map_err(unreachable)?;
     stream.set_nodelay(true).map_err(unreachable)?;
     let name = concat!("stator-client ", env!("CARGO_PKG_VERSION")).to_owned();
     let hello = ClientHello { protocols: CLIENT_PROTOCOLS, name, cipher: Cipher::fastest() };
