@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
+use stator_core::bucket::BucketProperties;
 use stator_core::identity::{ClusterId, NodeId};
 use stator_core::object::context::SealedContext;
 use stator_core::object::{Content, Metadata, ObjectDigest, Value};
@@ -53,7 +54,7 @@ pub(crate) struct FakeNode {
 }
 
 struct Script {
-    /// The requests received so far, excluding ring fetches.
+    /// The requests received so far, excluding those for the ring or a bucket.
     requests: Mutex<Vec<CallRequest>>,
     topology: Mutex<RingSnapshot>,
     handler: Mutex<Handler>,
@@ -202,6 +203,8 @@ async fn serve(mut stream: TcpStream, node: NodeId, script: Arc<Script>) -> Opti
             let ClientCall { id, request, .. } = proto::decode_call(frame).ok()?;
             let action = if request == CallRequest::Ring {
                 Action::Respond(Ok(CallResponse::Ring(Box::new(topology.lock().clone()))))
+            } else if let CallRequest::Bucket(bucket) = &request {
+                Action::Respond(Ok(CallResponse::Bucket(BucketProperties::defaults(bucket, 3))))
             } else {
                 requests.lock().push(request.clone());
                 let handler = Arc::clone(&handler.lock());

@@ -13,10 +13,11 @@
 use std::fmt;
 use std::sync::Arc;
 
+use stator_core::bucket::BucketProperties;
 use stator_core::object::Content;
 use stator_core::protocol::request::{Precedence, PutRequest};
 use stator_core::quorum::QuorumSettings;
-use stator_wire::client::{CallRequest, CallResponse};
+use stator_wire::client::{CallRequest, CallResponse, ObjectResponse};
 use stator_wire::secret::ClientKey;
 
 use crate::endpoint::Endpoint;
@@ -150,19 +151,34 @@ impl RingClient {
         options: &RequestOptions,
         seen: Option<&Context>,
     ) -> Result<Fetched, ClientError> {
-        let get = |client: Client| async move { client.get(name, options).await };
-        let Some(inner) = &self.native else { return self.route.execute(get).await };
+        let over_http = |client: Client| async move { client.get(name, options).await };
+        self.read(name, options, seen, over_http, convert::fetched).await
+    }
+
+    /// Reads an object through the native protocol if possible, and otherwise with `over_http`.
+    pub(crate) async fn read<T, F>(
+        &self,
+        name: ObjectName<'_>,
+        options: &RequestOptions,
+        seen: Option<&Context>,
+        over_http: impl Fn(Client) -> F,
+        from_native: impl FnOnce(ObjectResponse) -> T,
+    ) -> Result<T, ClientError>
+    where
+        F: Future<Output = Result<T, ClientError>>,
+    {
+        let Some(inner) = &self.native else { return self.route.execute(over_http).await };
         let key = convert::key(name)?;
         let seen = seen.map(convert::decode_context).transpose()?;
         let request = CallRequest::Get { key: key.clone(), quorum: options.quorum.into(), seen };
         match inner.execute(&key, request, Effect::Read, options).await {
             Ok(SourcedResponse { response: CallResponse::Get(response), node }) => {
                 inner.readers.record(key.token(), node);
-                Ok(convert::fetched(response))
+                Ok(from_native(response))
             }
             Ok(other) => Err(unexpected_response(&other, Effect::Read)),
             Err(failure) if failure.all_unreachable => {
-                self.route.execute(get).await.map_err(|error| pick_error(failure, error))
+                self.route.execute(over_http).await.map_err(|error| pick_error(failure, error))
             }
             Err(failure) => Err(failure.error),
         }
@@ -235,6 +251,20 @@ impl RingClient {
             }
             result => result.map_err(|failure| failure.error),
         }
+    }
+
+    /// The properties of an object's bucket, or `None` if the native protocol doesn't deliver them.
+    pub(crate) async fn native_properties(
+        &self,
+        name: ObjectName<'_>,
+        options: &RequestOptions,
+    ) -> Option<BucketProperties> {
+        let inner = self.native.as_ref()?;
+        inner.bucket_properties(&convert::key(name).ok()?, options.server_timeout()).await
+    }
+
+    pub(crate) const fn has_client_key(&self) -> bool {
+        self.native.is_some()
     }
 
     pub(crate) fn endpoints(&self) -> &[Client] {

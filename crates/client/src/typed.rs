@@ -6,26 +6,27 @@
 
 mod expiry;
 mod finite;
+mod lossless;
+mod metadata;
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use stator_core::types::Kind;
-use stator_db::json::MEDIA_TYPE;
 
 use self::expiry::Current;
 use crate::error::ClientError;
 use crate::human::clamp_duration;
-use crate::object::{Change, Context, Fetched, NewObject, ObjectName, RequestOptions, Written};
+use crate::object::{
+    Change, Context, Fetched, Head, NewObject, Object, ObjectName, RequestOptions, Sibling, Written,
+};
 use crate::path::object_path;
 use crate::retry::{backoff, jitter};
 use crate::ring::RingClient;
 use crate::stored_object::Expiry;
-use crate::transport::Client;
 
 /// The content type of stored values.
 const JSON: &str = "application/json";
@@ -82,6 +83,7 @@ pub struct Bucket<T> {
     client: RingClient,
     name: Bytes,
     options: RequestOptions,
+    allows_loss: bool,
     values: PhantomData<fn() -> T>,
 }
 
@@ -125,19 +127,26 @@ pub enum TypedError {
         /// The stored type, such as `map`.
         kind: String,
     },
-}
-
-/// What an update does with the value's expiry.
-#[derive(Clone, Copy)]
-enum ExpiryPolicy {
-    Keep,
-    Reset,
+    /// An update would drop or change stored data that it wasn't asked to change. Nothing was written.
+    #[error("an update of {key} would lose data: {cause}")]
+    WouldLose {
+        /// The object's bucket and key.
+        key: String,
+        /// What would be lost, and how to proceed.
+        cause: String,
+    },
 }
 
 impl<T> Bucket<T> {
     /// Sets the quorums and the timeout for each request.
     pub fn with_options(self, options: RequestOptions) -> Self {
         Self { options, ..self }
+    }
+
+    /// Lets updates drop the stored fields and digits that `T` can't hold.
+    #[must_use]
+    pub fn allowing_loss(self) -> Self {
+        Self { allows_loss: true, ..self }
     }
 
     /// The underlying client, for access to raw values.
@@ -258,10 +267,11 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
     /// [indeterminate](crate::Outcome::Indeterminate) write is returned as an error instead, because only the
     /// caller knows whether `change` is safe to apply twice.
     ///
-    /// A map, set or sorted set fails with [`TypedError::WrongType`].
+    /// A map, set or sorted set fails with [`TypedError::WrongType`], and JSON with a field or digits that `T`
+    /// can't hold with [`TypedError::WouldLose`].
     ///
-    /// The result gets the bucket's time to live, or none. To keep the value's expiry, use
-    /// [`Self::update_keeping_expiry`].
+    /// The value keeps its content type, metadata and expiry; of siblings, the latest expiry. If it expires
+    /// meanwhile, `change` runs again after a fresh read.
     pub async fn update(
         &self,
         key: impl AsRef<[u8]>,
@@ -270,11 +280,24 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
     where
         T: Merge + Default,
     {
-        self.update_in_turn(key.as_ref(), change, ExpiryPolicy::Reset).await
+        self.update_in_turn(key.as_ref(), change, None).await
     }
 
-    /// Like [`Self::update`], but keeps the value's expiry; of siblings, the last one. If the value expires
-    /// meanwhile, `change` runs again after a fresh read. Uses HTTP even with a client key.
+    /// Like [`Self::update`], but the result expires after `ttl`.
+    pub async fn update_with_ttl(
+        &self,
+        key: impl AsRef<[u8]>,
+        ttl: Duration,
+        change: impl FnMut(&mut T),
+    ) -> Result<(T, Written), TypedError>
+    where
+        T: Merge + Default,
+    {
+        self.update_in_turn(key.as_ref(), change, Some(ttl)).await
+    }
+
+    /// The same as [`Self::update`].
+    #[deprecated = "`update` keeps the expiry too"]
     pub async fn update_keeping_expiry(
         &self,
         key: impl AsRef<[u8]>,
@@ -283,14 +306,14 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
     where
         T: Merge + Default,
     {
-        self.update_in_turn(key.as_ref(), change, ExpiryPolicy::Keep).await
+        self.update(key, change).await
     }
 
     async fn update_in_turn(
         &self,
         key: &[u8],
         mut change: impl FnMut(&mut T),
-        policy: ExpiryPolicy,
+        ttl: Option<Duration>,
     ) -> Result<(T, Written), TypedError>
     where
         T: Merge + Default,
@@ -300,8 +323,10 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
         let deadline = Instant::now() + clamp_duration(self.options.server_timeout());
         let mut retries = 0;
         loop {
-            match self.update_once(key, &mut change, policy).await {
-                Err(TypedError::Client(error)) if can_retry(&error) && retries < MAX_RETRIES => {
+            match self.update_once(key, &mut change, ttl).await {
+                Err(TypedError::Client(error))
+                    if can_retry(&error, ttl) && retries < MAX_RETRIES =>
+                {
                     let (budget, backoff) = (&self.client.route().budget, jitter(backoff(retries)));
                     let delay = budget.reserve(Instant::now(), backoff, deadline).ok_or(error)?;
                     tokio::time::sleep(delay).await;
@@ -316,57 +341,42 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
         &self,
         key: &[u8],
         change: &mut impl FnMut(&mut T),
-        policy: ExpiryPolicy,
+        ttl: Option<Duration>,
     ) -> Result<(T, Written), TypedError>
     where
         T: Merge + Default,
     {
         let name = self.object(key);
-        let Current { fetched, expiry } = self.read_current(name, policy).await?;
-        if let Some(kind) = stored_collection(&fetched) {
+        let Current { fetched, expiry } = self.client.get_current(name, &self.options).await?;
+        let (stored, context) = live_values(fetched);
+        if let Some(kind) = metadata::stored_collection(&stored) {
             let (key, kind) = (self.display_name(key), kind.name().to_owned());
             return Err(TypedError::WrongType { key, kind });
         }
-        let (values, context, _) = self.decode(key, fetched)?;
-        let mut value = merge_all(values).unwrap_or_default();
+        let values = stored.iter().map(|sibling| self.parse_to_update(key, &sibling.value));
+        let mut value = merge_all(values.collect::<Result<_, _>>()?).unwrap_or_default();
         change(&mut value);
-        let written = self.replace(name, encode(&value)?, expiry, context.as_ref()).await?;
-        Ok((value, written))
-    }
-
-    async fn read_current(
-        &self,
-        name: ObjectName<'_>,
-        policy: ExpiryPolicy,
-    ) -> Result<Current, ClientError> {
-        match policy {
-            ExpiryPolicy::Keep => {
-                let get =
-                    |node: Client| async move { node.get_with_expiry(name, &self.options).await };
-                self.client.route().execute(get).await
-            }
-            ExpiryPolicy::Reset => {
-                let fetched = self.client.get(name, &self.options).await?;
-                Ok(Current { fetched, expiry: Expiry::OfBucket })
-            }
-        }
-    }
-
-    async fn replace(
-        &self,
-        name: ObjectName<'_>,
-        object: NewObject,
-        expiry: Expiry,
-        context: Option<&Context>,
-    ) -> Result<Written, ClientError> {
-        if expiry == Expiry::OfBucket {
-            return self.client.put(name, object, context, &self.options).await;
-        }
-        let put = |node: Client| {
-            let object = object.clone();
-            async move { node.put_with_expiry(name, object, expiry, context, &self.options).await }
+        let Some(object) = metadata::inherit(NewObject { ttl, ..encode(&value)? }, &stored) else {
+            let cause = "its metadata isn't UTF-8: replace it with put".to_owned();
+            return Err(TypedError::WouldLose { key: self.display_name(key), cause });
         };
-        self.client.route().execute(put).await
+        let expiry = if ttl.is_some() { Expiry::OfBucket } else { expiry };
+        let put =
+            self.client.put_with_expiry(name, object, expiry, context.as_ref(), &self.options);
+        Ok((value, put.await?))
+    }
+
+    fn parse_to_update(&self, key: &[u8], bytes: &[u8]) -> Result<T, TypedError> {
+        let value = self.parse(key, bytes)?;
+        if !self.allows_loss {
+            lossless::check(bytes, &encode(&value)?.value).map_err(|loss| {
+                TypedError::WouldLose {
+                    key: self.display_name(key),
+                    cause: format!("{loss}: extend the Rust type, or use `Bucket::allowing_loss`"),
+                }
+            })?;
+        }
+        Ok(value)
     }
 
     async fn read(&self, key: &[u8]) -> Result<(Vec<T>, Option<Context>, usize), TypedError> {
@@ -413,21 +423,19 @@ fn encode(value: &impl Serialize) -> Result<NewObject, TypedError> {
     })
 }
 
-/// The type of the map, set or sorted set that a read has found, alone or among siblings.
-fn stored_collection(fetched: &Fetched) -> Option<Kind> {
-    let collection = |content_type: Option<&str>, name: &str| {
-        let mut kinds = [Kind::Map, Kind::Set, Kind::Sorted].into_iter();
-        kinds.find(|kind| content_type == Some(MEDIA_TYPE) && kind.name() == name)
-    };
+/// The values that a read has found, and their context.
+fn live_values(fetched: Fetched) -> (Vec<Sibling>, Option<Context>) {
     match fetched {
-        Fetched::NotFound { .. } => None,
-        Fetched::Object(object) => {
-            let (_, name) = object.head.meta.iter().find(|(name, _)| name == "type")?;
-            collection(object.head.content_type.as_deref(), name)
+        Fetched::NotFound { context } => (Vec::new(), context),
+        Fetched::Object(Object { value, head }) => {
+            let Head { context, content_type, etag, written_at, meta, .. } = head;
+            let meta = meta.into_iter().collect();
+            (vec![Sibling { value, content_type, etag, written_at, deleted: false, meta }], context)
         }
-        Fetched::Siblings(conflict) => conflict.siblings.iter().find_map(|sibling| {
-            collection(sibling.content_type.as_deref(), sibling.meta.get("type")?)
-        }),
+        Fetched::Siblings(mut conflict) => {
+            conflict.siblings.retain(|sibling| !sibling.deleted);
+            (conflict.siblings, conflict.context)
+        }
     }
 }
 
@@ -439,10 +447,10 @@ fn merge_all<T: Merge>(mut values: Vec<T>) -> Option<T> {
 }
 
 /// Whether retrying with a fresh read may succeed and can't apply the change twice.
-fn can_retry(error: &ClientError) -> bool {
+fn can_retry(error: &ClientError, ttl: Option<Duration>) -> bool {
     // There are too many siblings, another writer changed a strong key, or the value has expired.
     let must_read = matches!(error, ClientError::Problem(problem)
-        if matches!(problem.status, 412 | 429) || problem.slug == "ttl-invalid");
+        if matches!(problem.status, 412 | 429) || (problem.slug == "ttl-invalid" && ttl.is_none()));
     error.is_retryable() || must_read
 }
 
@@ -450,7 +458,7 @@ impl<T> Clone for Bucket<T> {
     fn clone(&self) -> Self {
         let (client, name, options) =
             (self.client.clone(), self.name.clone(), self.options.clone());
-        Self { client, name, options, values: PhantomData }
+        Self { client, name, options, allows_loss: self.allows_loss, values: PhantomData }
     }
 }
 
@@ -464,7 +472,7 @@ impl RingClient {
     /// Returns a handle to a bucket whose values have type `T`.
     pub fn bucket<T>(&self, name: impl Into<Bytes>) -> Bucket<T> {
         let (client, name, options) = (self.clone(), name.into(), RequestOptions::default());
-        Bucket { client, name, options, values: PhantomData }
+        Bucket { client, name, options, allows_loss: false, values: PhantomData }
     }
 }
 

@@ -18,7 +18,9 @@ fn new_connection_uses_renewed_files() {
     Certificate::new(&renewed, &["127.0.0.1"]);
     let [ca, certificate, key] = FILES.map(|name| live.join(name));
     let mut flags = Certificate::new(&live, &["127.0.0.1"]).flags();
-    flags.extend(["--tls", "required", "--tls-client-ca", ca.to_str().expect("plain")].map(Into::into));
+    flags.extend(
+        ["--tls", "required", "--tls-client-ca", ca.to_str().expect("plain")].map(Into::into),
+    );
     let mut node = Node::new(dir.path(), "n1").with_flags(&as_strs(&flags));
     node.start(&[]);
 

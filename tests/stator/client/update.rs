@@ -1,4 +1,6 @@
-//! What an update of a typed bucket does with the key's type and expiry.
+//! What an update of a typed bucket does with the key's type, expiry, metadata and unknown fields.
+
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -45,13 +47,9 @@ async fn update_refuses_collections() {
     let cases = [("b", "map", "map"), ("strong.b", "scores", "sorted set"), ("b", "mixed", "set")];
     for client in clients(&node) {
         for (name, key, expected) in cases {
-            let bucket = bucket(&client, name);
-            let results =
-                [bucket.update(key, |_| {}).await, bucket.update_keeping_expiry(key, |_| {}).await];
-            for result in results {
-                let Err(TypedError::WrongType { kind, .. }) = result else { panic!("{result:?}") };
-                assert_eq!(kind, expected);
-            }
+            let result = bucket(&client, name).update(key, |_| {}).await;
+            let Err(TypedError::WrongType { kind, .. }) = result else { panic!("{result:?}") };
+            assert_eq!(kind, expected);
         }
     }
 }
@@ -84,7 +82,7 @@ async fn update_replaces_other_typed_values() {
 }
 
 #[tokio::test]
-async fn only_update_keeping_expiry_keeps_it() {
+async fn update_keeps_expiry_unless_given_ttl() {
     let (_dir, node) = Node::standalone(&[]);
     let put = |path: &str, ttl: &str| Request::put(path, ttl.to_owned()).header("Stator-TTL", ttl);
     for client in clients(&node) {
@@ -97,10 +95,11 @@ async fn only_update_keeping_expiry_keeps_it() {
             if name == "b" {
                 write(&node, &put(&path, "3600"));
             }
-            bucket.update_keeping_expiry("k", |_| {}).await.expect("it is written");
-            assert_eq!(header(&node, &path, "stator-expires"), Some(expires));
             bucket.update("k", |_| {}).await.expect("it is written");
-            assert_eq!(header(&node, &path, "stator-expires"), None);
+            assert_eq!(header(&node, &path, "stator-expires").as_ref(), Some(&expires));
+            let ttl = Duration::from_hours(3);
+            bucket.update_with_ttl("k", ttl, |_| {}).await.expect("it is written");
+            assert!(header(&node, &path, "stator-expires") > Some(expires));
         }
     }
 }
@@ -116,7 +115,7 @@ async fn strong_update_keeps_a_renewal_that_follows_its_read() {
             write(&node, &Request::new("POST", format!("{path}?renew=7200")));
             renewed = header(&node, path, "stator-expires");
         };
-        bucket(&client, "strong.b").update_keeping_expiry("k", renew).await.expect("it is written");
+        bucket(&client, "strong.b").update("k", renew).await.expect("it is written");
         assert_eq!(header(&node, path, "stator-expires"), renewed);
     }
 }
@@ -138,15 +137,68 @@ async fn expire_renews_only_a_value_that_exists() {
 #[tokio::test]
 async fn update_gives_only_new_value_the_ttl_of_its_bucket() {
     let (_dir, node) = Node::standalone(&[]);
-    let client = RingClient::new(options(&node));
     let settings: BucketSettings = [("ttl".into(), 3600.into())].into_iter().collect();
-    client.http().set_bucket(b"b", &settings).await.expect("it is created");
+    node.api().set_bucket(b"b", &settings).await.expect("it is created");
     write(&node, &Request::put("/v1/kv/b/old", "1").header("Stator-Expires", "never"));
-    for key in ["old", "new"] {
-        bucket(&client, "b").update_keeping_expiry(key, |_| {}).await.expect("it is written");
-        let expires = header(&node, &format!("/v1/kv/b/{key}"), "stator-expires");
-        assert_eq!(expires.is_some(), key == "new");
+    for (client, new) in clients(&node).iter().zip(["http", "native"]) {
+        for key in ["old", new] {
+            bucket(client, "b").update(key, |_| {}).await.expect("it is written");
+            let expires = header(&node, &format!("/v1/kv/b/{key}"), "stator-expires");
+            assert_eq!(expires.is_some(), key == new);
+        }
     }
+}
+
+#[tokio::test]
+async fn update_keeps_content_type_and_metadata() {
+    let (_dir, node) = Node::standalone(&[]);
+    for (client, key) in clients(&node).iter().zip(["http", "native"]) {
+        for name in ["b", "strong.b"] {
+            let path = format!("/v1/kv/{name}/{key}");
+            let put = |value: &str, content_type: &str| {
+                let put = Request::put(path.clone(), value.to_owned());
+                put.header("Content-Type", content_type).header("Stator-Meta-Both", value)
+            };
+            if name == "b" {
+                write(&node, &put("1", "application/old+json").header("Stator-Meta-First", "a"));
+            }
+            write(&node, &put("2", "application/new+json").header("Stator-Meta-Second", "b"));
+            bucket(client, name).update(key, |_| {}).await.expect("it is written");
+            let names =
+                ["content-type", "stator-meta-both", "stator-meta-first", "stator-meta-second"];
+            let found = names.map(|name| header(&node, &path, name).unwrap_or_default());
+            assert_eq!(
+                found,
+                ["application/new+json", "2", if name == "b" { "a" } else { "" }, "b"]
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn update_drops_unknown_field_only_if_allowed() {
+    #[derive(Debug, Default, Serialize, Deserialize)]
+    struct Order {
+        paid: bool,
+    }
+
+    impl Merge for Order {
+        fn merge(mut siblings: Vec<Self>) -> Self {
+            siblings.remove(0)
+        }
+    }
+
+    let (_dir, node) = Node::standalone(&[]);
+    let stored = r#"{"paid": false, "address": "Oslo"}"#;
+    write(&node, &Request::put("/v1/kv/b/k", stored));
+    let client = RingClient::new(options(&node));
+    let orders: Bucket<Order> = client.bucket("b").with_options(long_timeout());
+    let error =
+        orders.update("k", |order| order.paid = true).await.expect_err("a field is unknown");
+    assert!(error.to_string().contains("/address would be dropped"), "{error}");
+    assert_eq!(node.send(&Request::get("/v1/kv/b/k")).body, stored.as_bytes());
+    orders.allowing_loss().update("k", |order| order.paid = true).await.expect("it is written");
+    assert_eq!(node.send(&Request::get("/v1/kv/b/k")).body, &br#"{"paid":true}"#[..]);
 }
 
 #[tokio::test]
@@ -156,6 +208,6 @@ async fn update_reads_again_if_value_expires_meanwhile() {
     let is_expired = || node.send(&Request::get("/v1/kv/b/k")).status == 404;
     let outlast = |_: &mut Json| wait_until("the value expires", || is_expired().then_some(()));
     let bucket = bucket(&RingClient::new(options(&node)), "b");
-    let (value, _) = bucket.update_keeping_expiry("k", outlast).await.expect("it starts anew");
+    let (value, _) = bucket.update("k", outlast).await.expect("it starts anew");
     assert_eq!(value.0, Value::Null);
 }

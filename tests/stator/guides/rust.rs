@@ -29,7 +29,7 @@ async fn samples(endpoint: &str) -> Result<(), Box<dyn Error>> {
     let add_apples = |list: &mut WishList| {
         list.items.insert("apples".to_owned());
     };
-    let (list, _) = wishes.update_keeping_expiry("alice", add_apples).await?;
+    let (list, _) = wishes.update("alice", add_apples).await?;
     assert!(list.items.contains("apples"));
 
     let puts = ["bob", "carol"].map(|key| (key, list.clone(), None));

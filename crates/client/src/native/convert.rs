@@ -178,7 +178,7 @@ fn meta(value: &Value) -> impl Iterator<Item = (String, String)> {
     value.metadata.user.iter().map(move |(name, text)| (to_string(name), to_string(text)))
 }
 
-fn system_time(at: WallTime) -> SystemTime {
+pub(crate) fn system_time(at: WallTime) -> SystemTime {
     human::clamp_time(UNIX_EPOCH + Duration::from_millis(at.as_millis()))
 }
 

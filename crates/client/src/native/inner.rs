@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
+use stator_core::bucket::BucketProperties;
 use stator_core::object::ObjectKey;
 use stator_core::ring::RingVersion;
 use stator_wire::client::{CallRequest, CallResponse};
@@ -108,6 +109,21 @@ impl Inner {
             let nodes = self.nodes(&topology, key, effect);
             Request { call: request, effect, nodes, deadline, inner: self }.run().await
         })
+    }
+
+    /// Asks the node that would get a write of `key`, which is usually the one that has just served its read.
+    pub(crate) async fn bucket_properties(
+        &self,
+        key: &ObjectKey,
+        timeout: Duration,
+    ) -> Option<BucketProperties> {
+        let topology = self.topology();
+        let node = *self.nodes(&topology, key, Effect::Write).first()?;
+        let link = self.pool.link(node, topology.address(node)?, timeout).await.ok()?;
+        match link.control_call(CallRequest::Bucket(key.bucket().clone()), timeout).await?.outcome {
+            Ok(CallResponse::Bucket(properties)) => Some(properties),
+            _ => None,
+        }
     }
 
     fn nodes(

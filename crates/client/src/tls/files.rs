@@ -73,7 +73,9 @@ impl Pems {
 
     fn parse(&self) -> Result<Tls, InvalidPem> {
         let tls = match &self.ca {
-            Some(ca) => Tls::of_authorities(ca.text.as_bytes()).map_err(|error| ca.invalid(&error.0))?,
+            Some(ca) => {
+                Tls::of_authorities(ca.text.as_bytes()).map_err(|error| ca.invalid(&error.0))?
+            }
             None => Tls::system(),
         };
         let Some(certificate) = &self.certificate else { return Ok(tls) };

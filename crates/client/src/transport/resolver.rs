@@ -97,7 +97,8 @@ pub(super) async fn host_addresses(host: &str) -> io::Result<Vec<SocketAddr>> {
 
 /// The addresses of `host:port` for a new connection.
 pub(crate) async fn addresses(authority: &str) -> io::Result<Vec<SocketAddr>> {
-    let parts = authority.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
+    let parts =
+        authority.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
     let (host, port) = parts.ok_or_else(|| io::Error::other("the address has no port"))?;
     let mut found = host_addresses(host).await?;
     for address in &mut found {

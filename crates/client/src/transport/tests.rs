@@ -201,7 +201,8 @@ async fn not_found_may_carry_context() {
     assert_eq!(fetched, Fetched::NotFound { context: Some(Context("grave".to_owned())) });
 }
 
-pub(crate) const OK_RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\nStator-Context: AQ\r\nContent-Length: 0\r\n\r\n";
+pub(crate) const OK_RESPONSE: &[u8] =
+    b"HTTP/1.1 200 OK\r\nStator-Context: AQ\r\nContent-Length: 0\r\n\r\n";
 
 #[tokio::test]
 async fn failover_switches_node_without_retrying() {

@@ -1,16 +1,20 @@
-//! The requests of an update that keeps the expiry, which the native protocol can't express.
+//! The requests of an update, which keeps the expiry.
 
 use std::time::SystemTime;
 
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 use serde::Deserialize;
+use stator_core::object::{BucketName, Content};
+use stator_wire::client::ObjectResponse;
 
 use crate::error::ClientError;
+use crate::native::convert;
 use crate::object::{
     Context, Fetched, NewObject, ObjectName, RequestOptions, Written, header_text,
 };
 use crate::outcome::Effect;
+use crate::ring::RingClient;
 use crate::stored_object::Expiry;
 use crate::transport::Client;
 
@@ -35,8 +39,51 @@ struct SiblingExpiry {
     expires_at: Option<String>,
 }
 
+impl RingClient {
+    pub(super) async fn get_current(
+        &self,
+        name: ObjectName<'_>,
+        options: &RequestOptions,
+    ) -> Result<Current, ClientError> {
+        let over_http = |node: Client| async move { node.get_with_expiry(name, options).await };
+        let from_native = |response| Current {
+            expiry: native_expiry(&response),
+            fetched: convert::fetched(response),
+        };
+        self.read(name, options, None, over_http, from_native).await
+    }
+
+    /// A native put can't name an expiry, so this uses HTTP unless the bucket's is the right one.
+    pub(super) async fn put_with_expiry(
+        &self,
+        name: ObjectName<'_>,
+        object: NewObject,
+        expiry: Expiry,
+        context: Option<&Context>,
+        options: &RequestOptions,
+    ) -> Result<Written, ClientError> {
+        let is_default = match expiry {
+            Expiry::OfBucket => true,
+            // Only HTTP lets a strong key keep a renewal that has followed the read.
+            Expiry::Never if !BucketName::is_strong_name(name.bucket) => {
+                let properties = self.native_properties(name, options).await;
+                properties.is_some_and(|bucket| bucket.mutable.ttl.is_none())
+            }
+            _ => false,
+        };
+        if is_default {
+            return self.put(name, object, context, options).await;
+        }
+        let put = |node: Client| {
+            let object = object.clone();
+            async move { node.put_with_expiry(name, object, expiry, context, options).await }
+        };
+        self.route().execute(put).await
+    }
+}
+
 impl Client {
-    pub(super) async fn get_with_expiry(
+    async fn get_with_expiry(
         &self,
         name: ObjectName<'_>,
         options: &RequestOptions,
@@ -47,7 +94,7 @@ impl Client {
         Ok(Current { fetched: self.parse_fetched(response)?, expiry })
     }
 
-    pub(super) async fn put_with_expiry(
+    async fn put_with_expiry(
         &self,
         name: ObjectName<'_>,
         object: NewObject,
@@ -61,8 +108,22 @@ impl Client {
     }
 }
 
-/// The expiry of the value that lives longest, or the bucket's if there is no value. `None` if the response is
-/// malformed.
+/// The expiry of the value that lives longest, or the bucket's if there is no value.
+fn latest(expiries: impl IntoIterator<Item = Option<SystemTime>>) -> Expiry {
+    match expiries.into_iter().collect::<Option<Vec<_>>>() {
+        Some(times) => times.into_iter().max().map_or(Expiry::OfBucket, Expiry::At),
+        None => Expiry::Never,
+    }
+}
+
+fn native_expiry(response: &ObjectResponse) -> Expiry {
+    latest(response.siblings.iter().filter_map(|sibling| match &sibling.content {
+        Content::Value(value) => Some(value.metadata.expires_at.map(convert::system_time)),
+        Content::Tombstone => None,
+    }))
+}
+
+/// Returns `None` if the response is malformed.
 fn parse_expiry(response: &Response<Bytes>) -> Option<Expiry> {
     let expiries = match response.status() {
         StatusCode::OK => vec![header_text(response.headers(), &EXPIRES)],
@@ -73,10 +134,6 @@ fn parse_expiry(response: &Response<Bytes>) -> Option<Expiry> {
         }
         _ => Vec::new(),
     };
-    let mut last: Option<SystemTime> = None;
-    for expires_at in expiries {
-        let Some(expires_at) = expires_at else { return Some(Expiry::Never) };
-        last = last.max(Some(humantime::parse_rfc3339(&expires_at).ok()?));
-    }
-    Some(last.map_or(Expiry::OfBucket, Expiry::At))
+    let parse = |text: Option<String>| text.map(|text| humantime::parse_rfc3339(&text)).transpose();
+    expiries.into_iter().map(parse).collect::<Result<Vec<_>, _>>().ok().map(latest)
 }

@@ -194,8 +194,20 @@ fn futures_are_send() {
     fn assert_send(_: impl Send) {}
     let carts: Bucket<Cart> = fake::client("127.0.0.1:1", key()).bucket("carts");
     assert_send(carts.update("alice", add_c));
-    assert_send(carts.update_keeping_expiry("alice", add_c));
+    assert_send(carts.update_with_ttl("alice", Duration::from_secs(1), add_c));
     assert_send(carts.get_many(&["alice"]));
     assert_send(carts.put_many(&[("alice", Cart::default(), None)]));
     assert_send(carts.delete_many(&[("alice", None)]));
+}
+
+#[tokio::test]
+async fn update_refuses_metadata_that_its_read_has_changed() {
+    let fakes = cluster(1).await;
+    let mut object = object_with(&[Some("[]")]);
+    let Content::Value(value) = &mut object.siblings[0].content else { panic!("a tombstone") };
+    value.metadata.user = vec![("colour".into(), Bytes::from_static(b"gr\xfcn"))];
+    set_responses(&fakes[0], object, || Ok(ack()));
+    let error = carts(&fakes).update("alice", add_c).await.expect_err("it isn't UTF-8");
+    assert!(matches!(error, TypedError::WouldLose { .. }), "{error}");
+    assert!(written_carts(&fakes[0]).is_empty());
 }
