@@ -4,11 +4,16 @@
 //! node returns either a state that includes every version it covers, or an error (the paper, 5 and 4.4). A
 //! put sends the context too, so that the session's writes replace each other instead of becoming siblings.
 //!
-//! There are two limits. Over HTTP, nodes don't check the context, so only the quorums apply. And a write
-//! that only fallbacks accepted may be missed after all primaries have recovered, until the fallbacks hand it
-//! off to them.
+//! Over HTTP, nodes don't check the context. So without a client key, a session uses strict quorums, with which a
+//! read meets every acknowledged write.
+//!
+//! A client with a key has two limits. Only the quorums apply while it falls back to HTTP. And a write that only
+//! fallbacks accepted may be missed after all primaries have recovered, until the fallbacks hand it off to them.
 
 use std::collections::HashMap;
+
+use stator_core::object::BucketName;
+use stator_core::quorum::QuorumMode;
 
 use crate::error::ClientError;
 use crate::object::{Context, Fetched, NewObject, ObjectName, RequestOptions, Written};
@@ -34,8 +39,9 @@ impl Session {
         name: ObjectName<'_>,
         options: &RequestOptions,
     ) -> Result<Fetched, ClientError> {
+        let options = self.options(name, options);
         let seen = self.seen.get(&owned_name(name));
-        let fetched = self.client.get_at_least(name, options, seen).await?;
+        let fetched = self.client.get_at_least(name, &options, seen).await?;
         let context = match &fetched {
             Fetched::Object(object) => object.head.context.as_ref(),
             Fetched::Siblings(siblings) => siblings.context.as_ref(),
@@ -52,7 +58,8 @@ impl Session {
         object: NewObject,
         options: &RequestOptions,
     ) -> Result<Written, ClientError> {
-        let written = self.client.put(name, object, self.context(name), options).await?;
+        let options = self.options(name, options);
+        let written = self.client.put(name, object, self.context(name), &options).await?;
         self.record(name, written.context.as_ref());
         Ok(written)
     }
@@ -64,7 +71,8 @@ impl Session {
         name: ObjectName<'_>,
         options: &RequestOptions,
     ) -> Result<Written, ClientError> {
-        let written = self.client.delete(name, self.context(name), options).await?;
+        let options = self.options(name, options);
+        let written = self.client.delete(name, self.context(name), &options).await?;
         self.record(name, written.context.as_ref());
         Ok(written)
     }
@@ -77,6 +85,15 @@ impl Session {
     /// Forgets an object: the next read may return any state.
     pub fn forget(&mut self, name: ObjectName<'_>) {
         self.seen.remove(&owned_name(name));
+    }
+
+    fn options(&self, name: ObjectName<'_>, requested: &RequestOptions) -> RequestOptions {
+        let mut options = requested.clone();
+        // Strong keys always use a majority, and refuse other quorums.
+        if !self.client.has_client_key() && !BucketName::is_strong_name(name.bucket) {
+            options.quorum.mode.get_or_insert(QuorumMode::Strict);
+        }
+        options
     }
 
     fn record(&mut self, name: ObjectName<'_>, context: Option<&Context>) {

@@ -226,3 +226,17 @@ async fn session_never_reads_stale_state() {
     let error = session.get(NAME, &request_options()).await.expect_err("none has it");
     assert!(error.to_string().contains("behind"), "{error}");
 }
+
+#[tokio::test]
+async fn session_over_http_uses_strict_quorums() {
+    let (client, server) = crate::fake::serve_http(vec![String::new(); 4], Duration::ZERO).await;
+    let mut session = client.session();
+    session.put(NAME, NewObject::default(), &request_options()).await.expect("it is written");
+    session.get(NAME, &request_options()).await.expect("it is read");
+    session.delete(NAME, &request_options()).await.expect("it is deleted");
+    let strong = ObjectName { bucket: b"strong.b", ..NAME };
+    session.get(strong, &request_options()).await.expect("it is read");
+    let requests = server.await.expect("no panic");
+    let is_strict: Vec<_> = requests.iter().map(|line| line.contains("quorum=strict")).collect();
+    assert_eq!(is_strict, [true, true, true, false]);
+}
