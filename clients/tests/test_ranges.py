@@ -109,6 +109,18 @@ def test_a_listing_notices_a_cut_that_a_proxy_hides(language, db, line_proxy, na
     assert keys(bucket) == [*"abc"]
 
 
+def test_a_feed_notices_a_cut_that_a_proxy_hides(language, db, line_proxy, name):
+    db.bucket(name).put_many({"a": 1, "b": 1, "c": 1})
+    bucket, copy = language.connect(line_proxy.url, discover=False).bucket(name), {}
+
+    def after_the_first_put(lines):
+        return lines[: 1 + next(place for place, line in enumerate(lines) if json.loads(line)["event"] == "put")]
+
+    line_proxy.hides_cuts, line_proxy.cuts = True, [lambda _: [], after_the_first_put]
+    read_feed(bucket.changes(follow=False), copy)
+    assert (copy, line_proxy.requests) == ({"a": 1, "b": 1, "c": 1}, 3)
+
+
 def test_a_listing_continues_after_a_line_that_a_proxy_has_garbled(language, db, line_proxy, name):
     db.bucket(name).put_many({"a": 1, "b": 1})
     line_proxy.cuts = [lambda lines: [lines[0], lines[1][:9], b"<h1>Bad gateway</h1>\n"]]
@@ -134,7 +146,9 @@ def test_a_prefix_is_deleted(db, name, prefix):
     assert bucket.delete_prefix("a +/") == 0
 
 
-def test_an_interrupted_deletion_is_in_doubt(language, db, line_proxy, name):
+@pytest.mark.parametrize("hides_cuts", [False, True])
+def test_an_interrupted_deletion_is_in_doubt(language, db, line_proxy, name, hides_cuts):
+    line_proxy.hides_cuts = hides_cuts
     bucket = language.connect(line_proxy.url, discover=False).bucket(name)
     begun = b'{"deleted":32,"done":false}\n'
     for lines, message, code in [

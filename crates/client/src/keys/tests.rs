@@ -154,6 +154,14 @@ async fn missing_end_mark_is_retryable() {
 }
 
 #[tokio::test]
+async fn deletion_that_a_proxy_ends_early_is_indeterminate() {
+    let body = "{\"deleted\":32,\"done\":false}\n".to_owned();
+    let (client, _server) = serve_with_header("Stator-End-Mark", vec![body]).await;
+    let error = client.delete_prefix(b"b", b"a", |_| {}).await.expect_err("cut off");
+    assert_eq!(error.outcome(), crate::Outcome::Indeterminate);
+}
+
+#[tokio::test]
 async fn failed_collection_read_does_not_skip_key() {
     let paged = line("a", 1).replace('}', r#","paged":"set"}"#);
     let reads = [r#"{"status":503}"#, r#"{"status":200,"object":{"value":""}}"#];
