@@ -41,6 +41,7 @@ type lookup struct {
 	previous []string
 	done     chan struct{}
 	// These are set once done is closed.
+	endedAt   time.Time
 	addresses []string
 	err       error
 }
@@ -99,7 +100,7 @@ func (r *resolver) lookup(host string) *lookup {
 	defer r.mutex.Unlock()
 	next := &lookup{startedAt: time.Now(), done: make(chan struct{})}
 	if last := r.lookups[host]; last != nil {
-		if !last.isDone() || time.Since(last.startedAt) < minRefreshInterval {
+		if !last.isDone() || time.Since(last.endedAt) < minRefreshInterval {
 			return last
 		}
 		next.previous = last.previous
@@ -111,6 +112,7 @@ func (r *resolver) lookup(host string) *lookup {
 	go func() {
 		defer close(next.done)
 		next.addresses, next.err = r.lookupHost(r.lifetime, host)
+		next.endedAt = time.Now()
 	}()
 	return next
 }

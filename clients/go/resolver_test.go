@@ -44,7 +44,9 @@ func TestSlowLookupLeavesLastKnownAddressesInUse(t *testing.T) {
 			t.Fatal(err)
 		}
 		resolver.mutex.Lock()
-		resolver.lookups["stator.test"].startedAt = time.Time{}
+		if last := resolver.lookups["stator.test"]; last.isDone() {
+			last.endedAt = time.Time{}
+		}
 		resolver.mutex.Unlock()
 	}
 	answers <- []string{"::1"}

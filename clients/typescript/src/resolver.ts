@@ -15,8 +15,7 @@ const REFRESH_WAIT_MS = 200;
 const MIN_REFRESH_INTERVAL_MS = 1000;
 
 interface Lookup {
-  startedAt: number;
-  isRunning: boolean;
+  endedAt?: number;
   /** The new addresses, or the last known ones once the lookup has proved slow. */
   addresses: Promise<LookupAddress[]>;
 }
@@ -65,16 +64,15 @@ export class Resolver {
   /** Starts a lookup, unless one is running or recent. */
   #addresses(host: string): Promise<LookupAddress[]> {
     const last = this.#lookups.get(host);
-    if (last && (last.isRunning || Math.abs(Date.now() - last.startedAt) < MIN_REFRESH_INTERVAL_MS)) return last.addresses;
+    const now = Date.now();
+    if (last && Math.abs(now - (last.endedAt ?? now)) < MIN_REFRESH_INTERVAL_MS) return last.addresses;
     const known = this.#known.get(host);
     const lookup: Lookup = {
-      startedAt: Date.now(),
-      isRunning: true,
       addresses: new Promise((resolve, reject) => {
         const fallback = known && setTimeout(resolve, REFRESH_WAIT_MS, known);
         dns.lookup(host, { all: true, hints: dns.ADDRCONFIG }, (error, found) => {
           clearTimeout(fallback);
-          lookup.isRunning = false;
+          lookup.endedAt = Date.now();
           if (error) {
             reject(error);
             return;

@@ -6,6 +6,7 @@ the background, and a connection uses the last known addresses if a new lookup i
 
 import asyncio
 import ipaddress
+import math
 import socket
 import threading
 import time
@@ -61,6 +62,7 @@ class _Lookup:
         self.known = known
         """The result of the last lookup that has succeeded."""
         self.started_at = time.monotonic()
+        self.ended_at = math.inf
         self._host = host
         self._error: Exception | None = None
         self.end = _in_background(self._run)
@@ -72,6 +74,8 @@ class _Lookup:
             self._error = error
         else:
             self.known = [str(address[0]) for *_, address in found]
+        finally:
+            self.ended_at = time.monotonic()
 
     def max_wait(self, timeout: float | None) -> float | None:
         return max(0.0, self.started_at + REFRESH_WAIT - time.monotonic()) if self.known else timeout
@@ -96,7 +100,7 @@ class Resolver:
         """Starts a lookup, unless one is running or recent."""
         with self._mutex:
             last = self._lookups.get(host)
-            if not last or (last.end.done() and time.monotonic() - last.started_at >= MIN_REFRESH_INTERVAL):
+            if not last or time.monotonic() - last.ended_at >= MIN_REFRESH_INTERVAL:
                 self._lookups[host] = _Lookup(host, last.known if last else [])
             return self._lookups[host]
 
