@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+import stator
 from adapters import WORK
 from nodes import TIMEOUT
 
@@ -153,6 +154,23 @@ def test_lone_surrogates_are_refused(run):
           await write("\ud83d\uded2");
         }
     """)
+
+
+def test_bytes_that_are_not_utf8_are_kept(run, node, name):
+    db, names = stator.Client(node.url, timeout=TIMEOUT), ["a\udcfe", "a\udcff\U0001f4a9", "\udce2\udc82"]
+    db.bucket(name).put_many(dict.fromkeys(names, 1))
+    db.map(f"{name}-maps", "from").set(dict(zip(names, names, strict=True)))
+    run(r"""
+        const [bucket, keys] = [db.bucket(name), []];
+        for await (const { key } of bucket.keys()) keys.push(key);
+        assert.deepEqual(keys, ["a\udcfe", "a\udcff\u{1f4a9}", "\udce2\udc82"]);
+        await bucket.delete(keys[0]);
+        await bucket.deleteMany([keys[1]]);
+        await db.map(`${name}-maps`, "to").set(await db.map(`${name}-maps`, "from").get());
+        await assert.rejects(bucket.put("\udcc3\udca9", 1), { name: "TypeError", message: /other characters/ });
+    """)
+    assert [listed.key for listed in db.bucket(name).keys()] == names[2:]  # noqa: SIM118
+    assert db.map(f"{name}-maps", "to").get() == dict(zip(names, names, strict=True))
 
 
 def test_a_map_keeps_a_field_or_refuses_it(run):

@@ -2,7 +2,7 @@
 
 import { PrecisionError } from "./errors.js";
 import { asNumber, decimalOf, parse, PreciseNumber, printsAs, tagOf } from "./json.js";
-import { wellFormed } from "./unicode.js";
+import { bytesOfText, hasEscapedBytes, textOf, wellFormed } from "./unicode.js";
 import type { Sibling } from "./values.js";
 
 export type Field = string | number | boolean | string[] | { [name: string]: Field };
@@ -30,8 +30,8 @@ export function escape(text: unknown): string {
   if (typeof text !== "string") {
     throw new TypeError(`a value of type ${tagOf(text)} can't be a member or the name of a field: convert it to a string`);
   }
-  const isPlain = !wellFormed(text).startsWith(ESCAPE) && !RESERVED.includes(text);
-  return isPlain ? text : ESCAPE + Buffer.from(text).toString("base64");
+  const isPlain = !hasEscapedBytes(text) && !wellFormed(text).startsWith(ESCAPE) && !RESERVED.includes(text);
+  return isPlain ? text : ESCAPE + bytesOfText(text).toString("base64");
 }
 
 function bytesOf(text: string): Buffer {
@@ -39,7 +39,7 @@ function bytesOf(text: string): Buffer {
 }
 
 export function unescape(text: string): string {
-  return text.startsWith(ESCAPE) ? bytesOf(text).toString() : text;
+  return text.startsWith(ESCAPE) ? textOf(bytesOf(text)) : text;
 }
 
 function unescapeField(value: ExactField): ExactField {

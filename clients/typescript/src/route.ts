@@ -16,7 +16,7 @@ import { type ClientOptions, endpoints } from "./settings.js";
 import { idempotencyKey } from "./strong.js";
 import { Timers } from "./timers.js";
 import { type Headers, NoResponse, type Request, type Response, Transport } from "./transport.js";
-import { wellFormed } from "./unicode.js";
+import { bytesOfText, hasEscapedBytes, wellFormed } from "./unicode.js";
 
 const DEFAULT_TIMEOUT_MS = 10_000;
 const DISCOVERY_INTERVAL_MS = 30_000;
@@ -52,7 +52,8 @@ interface Members {
 }
 
 export function percentEncode(value: string | number | boolean): string {
-  return encodeURIComponent(wellFormed(String(value)));
+  const text = String(value);
+  return hasEscapedBytes(text) ? bytesOfText(text).toString("hex").replace(/../g, "%$&") : encodeURIComponent(wellFormed(text));
 }
 
 export function encodeQuery(query: Query): string {

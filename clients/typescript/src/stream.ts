@@ -1,10 +1,9 @@
 // Responses that arrive as lines of JSON, and when to reconnect.
 
-import { unescape } from "node:querystring";
-
 import { IndeterminateError, type StatorError, UnavailableError } from "./errors.js";
 import { failure, pause, type Route } from "./route.js";
 import { NoResponse, type Request, type Response } from "./transport.js";
+import { textOf } from "./unicode.js";
 
 export interface Reader<L, T> {
   /** The request that continues the stream. */
@@ -26,7 +25,13 @@ class Interruption extends Error {
 
 export function keyOf({ key }: { key: string }): string {
   // The keys . and .. are sent as queries.
-  return unescape(key.replace(/^\?key=/, ""));
+  const encoded = key.replace(/^\?key=/, "");
+  try {
+    return decodeURIComponent(encoded);
+  } catch {
+    const bytes = encoded.replace(/%(..)/g, (_, hex: string) => String.fromCharCode(parseInt(hex, 16)));
+    return textOf(Buffer.from(bytes, "latin1"));
+  }
 }
 
 function parseLine(body: Buffer): { event?: string; status?: number } {
