@@ -13,7 +13,7 @@ use crate::credentials::Credentials;
 use crate::tls::Tls;
 
 /// A node's HTTP address.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Endpoint {
     authority: Authority,
     /// Pins the endpoint to one of the host's addresses. If `None`, the first address to accept a connection
@@ -176,6 +176,13 @@ impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}://{}", self.scheme(), self.authority)?;
         self.address.map_or(Ok(()), |address| write!(f, " ({})", address.ip()))
+    }
+}
+
+/// Leaves out the tokens, since this may end up in a log.
+impl fmt::Debug for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Endpoint({self})")
     }
 }
 

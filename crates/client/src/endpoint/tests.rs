@@ -33,3 +33,10 @@ fn errors_state_reason() {
         assert!(error.contains(reason), "{text}: {error}");
     }
 }
+
+#[test]
+fn debug_output_has_no_secret() {
+    let endpoint: Endpoint = "http://ann:sesame@n1:7411".parse().expect("an endpoint");
+    let text = format!("{:?}", endpoint.or_token("sesame".to_owned()));
+    assert_eq!(text, "Endpoint(http://n1:7411)");
+}
