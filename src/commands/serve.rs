@@ -180,8 +180,12 @@ async fn serve(
         }
     };
     // Until then, the ports hold their clients, and a user who was removed meanwhile gets nothing.
-    while node.handle().view().is_catching_up {
-        tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
+    tokio::select! {
+        () = wait_for_catch_up(&node) => {}
+        result = wait_for_failure(&node) => {
+            node.stop().await;
+            return result;
+        }
     }
     let access = access_control(settings, secret, node.handle().name())?;
     let freezes = FreezeDetector::start(node.handle().outage_probe()).map_err(|error| {
@@ -251,13 +255,7 @@ async fn serve(
             tracing::info!("{signal}: finishing requests; a second signal stops the node at once");
             Ok(StopReason::Signalled)
         }
-        reason = node.failed() => {
-            if node.is_rolled_back() {
-                Ok(StopReason::RolledBack)
-            } else {
-                Err(Failure::new(format!("the node has stopped: {reason}")))
-            }
-        }
+        result = wait_for_failure(&node) => result,
     };
     let drain = async {
         node.announce_stop();
@@ -279,6 +277,22 @@ async fn serve(
         signal = signals.next() => {
             Err(Failure::new(format!("second {signal}: stopped before all requests were finished")))
         }
+    }
+}
+
+/// Resolves within seconds, once a starting node has the facts of the peers that it can reach.
+async fn wait_for_catch_up(node: &Node) {
+    while node.handle().view().is_catching_up {
+        tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
+    }
+}
+
+async fn wait_for_failure(node: &Node) -> Result<StopReason, Failure> {
+    let reason = node.failed().await;
+    if node.is_rolled_back() {
+        Ok(StopReason::RolledBack)
+    } else {
+        Err(Failure::new(format!("the node has stopped: {reason}")))
     }
 }
 
