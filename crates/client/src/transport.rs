@@ -265,7 +265,7 @@ impl Client {
     }
 
     /// Waits for the first lookup of the node's name, which may take longer than any timeout of a request.
-    pub(crate) async fn await_address(&self) -> Result<(), ClientError> {
+    pub async fn await_address(&self) -> Result<(), ClientError> {
         if self.endpoint.address().is_some() {
             return Ok(());
         }

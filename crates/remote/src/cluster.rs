@@ -117,6 +117,10 @@ impl Cluster for Http {
         Remote::new(Self { yields_since: Some(since), ..self.clone() })
     }
 
+    async fn await_address(&self) -> Reply<()> {
+        self.client.await_address().await
+    }
+
     async fn overview(&self) -> Reply<ClusterOverview> {
         self.client.overview().await
     }

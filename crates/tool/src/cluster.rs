@@ -75,6 +75,8 @@ pub trait Cluster: Host {
     /// Makes puts, updates and renewals lose to the writes of others since that time.
     fn yielding(&self, since: Horizon) -> Remote;
 
+    /// Waits for the first lookup of the node's name, which may take longer than a query.
+    async fn await_address(&self) -> Reply<()>;
     async fn overview(&self) -> Reply<ClusterOverview>;
     async fn overview_with_reports(&self) -> Reply<ClusterOverview>;
     async fn cluster_id(&self) -> Reply<Option<String>>;

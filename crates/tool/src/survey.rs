@@ -100,6 +100,7 @@ async fn query_node<T, F: Future<Output = Reply<T>>>(
     node: &Remote,
     query: &impl Fn(Remote) -> F,
 ) -> Result<T, String> {
+    node.await_address().await.map_err(|error| error.to_string())?;
     match node.timeout(TIMEOUT, query(node.clone())).await {
         Some(response) => response.map_err(|error| error.to_string()),
         None => Err(format!("{} did not answer within {} s", node.endpoint(), TIMEOUT.as_secs())),

@@ -286,6 +286,10 @@ impl Cluster for Connection {
         Remote::new(Self { yields_since: Some(since), ..self.clone() })
     }
 
+    async fn await_address(&self) -> Reply<()> {
+        Ok(())
+    }
+
     async fn overview(&self) -> Reply<ClusterOverview> {
         self.request(|server| server.overview(false)).await
     }
