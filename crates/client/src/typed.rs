@@ -296,19 +296,6 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
         self.update_in_turn(key.as_ref(), change, Some(ttl)).await
     }
 
-    /// The same as [`Self::update`].
-    #[deprecated = "`update` keeps the expiry too"]
-    pub async fn update_keeping_expiry(
-        &self,
-        key: impl AsRef<[u8]>,
-        change: impl FnMut(&mut T),
-    ) -> Result<(T, Written), TypedError>
-    where
-        T: Merge + Default,
-    {
-        self.update(key, change).await
-    }
-
     async fn update_in_turn(
         &self,
         key: &[u8],
