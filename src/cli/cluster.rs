@@ -73,7 +73,7 @@ pub(crate) enum ClusterCommand {
         /// The digest shown by the plan; nothing is committed if the staged changes have since changed
         #[arg(long)]
         digest: Option<String>,
-        /// Nodes whose data may be lost; required if the plan says DANGER
+        /// Nodes whose data may be lost; required if the plan's command has it
         #[arg(long, value_name = "NODE,…", value_delimiter = ',')]
         give_up: Vec<String>,
         /// Commit although the plan doesn't fit on the disks; the move pauses before they are full
