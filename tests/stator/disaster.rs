@@ -243,7 +243,7 @@ fn status_names_failing_requests_release_and_last_backup() {
     let mut cluster = Cluster::three();
     let status = |cluster: &Cluster| assert_success(&cluster.nodes[0].cli(&["cluster", "status"]));
     wait_until("the format is raised", || {
-        status(&cluster).contains("(data format 3): n1, n2, n3\nlast backup: none").then_some(())
+        status(&cluster).contains("(data format 4): n1, n2, n3\nlast backup: none").then_some(())
     });
     assert_success(&cluster.nodes[0].cli(&["bucket", "set", "ledger", "w=all"]));
     assert_eq!(cluster.nodes[1].send(&Request::new("POST", "/v1/backup/complete")).status, 204);

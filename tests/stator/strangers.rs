@@ -4,32 +4,28 @@ use std::process::Output;
 
 use tempfile::TempDir;
 
-use crate::harness::{Node, Redis, Request, assert_success, run, stator, stderr};
+use crate::harness::{Node, Redis, Request, SECRET, assert_success, run, stderr};
 
 /// A node whose client ports listen on all addresses. The test still connects over loopback.
 struct ExposedNode {
     node: Node,
-    secret_file: String,
     _dir: TempDir,
 }
 
 impl ExposedNode {
     fn start(flags: &[&str]) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let secret_file = dir.path().join("secret").to_str().expect("plain").to_owned();
-        let mut secret = stator(&["secret"]);
-        secret.stdout(std::fs::File::create(&secret_file).expect("writable"));
-        assert!(secret.status().expect("the binary was built").success());
-        let mut node = Node::new(dir.path(), "n1").with_flags(&["--secret-file", &secret_file]);
+        let mut node = Node::new(dir.path(), "n1");
         node.client_host = "0.0.0.0";
-        node.start(&[&["--init", "--advertise", "127.0.0.1"], flags].concat());
+        let flags = [&["--init", "--advertise", "127.0.0.1"], flags].concat();
+        node.start_in_shell(&format!("export STATOR_SECRET={SECRET}"), &flags);
         node.wait_ready();
-        Self { node, secret_file, _dir: dir }
+        Self { node, _dir: dir }
     }
 
     fn as_operator(&self, arguments: &[&str]) -> Output {
         let mut command = self.node.cli_command(arguments);
-        command.env("STATOR_SECRET_FILE", &self.secret_file);
+        command.env("STATOR_SECRET", SECRET);
         run(command)
     }
 

@@ -109,7 +109,7 @@ async fn node_reports_hints_and_replica_status() {
         ],
     });
     expected["data_format"] = json!(1);
-    expected["newest_data_format"] = json!(3);
+    expected["newest_data_format"] = json!(4);
     expected["last_backup_unix_ms"] = json!(null);
     expected["region_lags_ms"] = json!({});
     expected["peer_lags_ms"] = json!({});

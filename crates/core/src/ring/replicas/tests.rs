@@ -54,10 +54,10 @@ fn lowering_replicas_is_a_danger_if_it_deletes_copies() {
 fn warns_about_changed_n_and_stale_reads() {
     let ring_n3 = single_partition_ring(6, 3);
     let mut buckets =
-        BTreeMap::from([new_bucket(&ring_n3, "carts", 3), new_bucket(&ring_n3, "cache", 1)]);
-    let (name, mut safe) = new_bucket(&ring_n3, "orders", 3);
-    (safe.mutable.quorum.r, safe.mutable.quorum.w) = (Some(Level::Quorum), Some(Level::Quorum));
-    buckets.insert(name, safe);
+        BTreeMap::from([new_bucket(&ring_n3, "orders", 3), new_bucket(&ring_n3, "cache", 1)]);
+    let (name, mut fixed) = new_bucket(&ring_n3, "carts", 3);
+    fixed.mutable.quorum.r = Some(Level::Count(2));
+    buckets.insert(name, fixed);
     let warnings =
         check_buckets(&buckets, &ring_n3, &with_replicas(&ring_n3, 5)).expect("a valid change");
     assert_eq!(warnings[0], "n changes from 3 to 5 in: carts, orders");

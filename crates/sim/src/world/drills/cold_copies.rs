@@ -6,9 +6,10 @@ use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::query::Query;
 use stator_db::{Expiry, RescueOutcome};
 
-use super::last_copy::{is_readable, wipe};
+use super::last_copy::wipe;
 use super::rescue::{rescue, write_alone};
 use super::{Drill, key, run_drill};
+use crate::world::World;
 
 const HOUR_MS: i64 = 3_600_000;
 
@@ -31,8 +32,10 @@ fn crash_loop(drill: &mut Drill, node: usize, raises: bool) {
 
 /// Writes a strong key, and returns the number that its versions exceed.
 fn version_floor(drill: &mut Drill, node: usize, lock: &ObjectKey) -> u64 {
+    let floor = |world: &World| world.nodes[node].shards[0].version_floor(lock);
+    drill.wait_until(|world| floor(world).is_some());
     drill.set(node, lock, "held", Expiry::Never);
-    drill.world.nodes[node].shards[0].version_floor(lock).expect("it votes")
+    floor(&drill.world).expect("it votes")
 }
 
 #[test]
@@ -61,8 +64,6 @@ fn raise_at_a_start_would_let_a_lost_disk_push_versions_past_the_time() {
             assert!(version_floor(drill, 1, &lock) < now_in_micros(drill));
             wipe(drill, &[2]);
             drill.start(&[2]);
-            drill.wait_until(|world| is_readable(world, 2));
-            drill.wait(5);
             assert_eq!(version_floor(drill, 2, &lock) > now_in_micros(drill), raises);
         });
     }

@@ -123,6 +123,7 @@ fn nothing_is_handed_over_after_a_forced_recovery() {
         let [removed, member] = write_beyond_a_cut(drill);
         drill.kill(&drill.nodes_for(&cart())[3..]);
         let remains = stop(drill, removed);
+        drill.wait(60);
         drill.world.send_admin_request(member, AdminRequest::Recover);
         drill.wait(60);
         assert_withheld(drill, remains, member, Obstacle::NewHistory);

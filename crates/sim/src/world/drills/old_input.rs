@@ -227,8 +227,10 @@ fn writes_through_one_node_keep_their_order_on_different_clocks() {
             drill.wait(20);
             drill.run_pipeline(client, first.clone());
             drill.kill(&far_side);
-            // The first request may still go to a dead node.
-            drill.run_pipeline(client, pipeline(0, &["SET other 1"]));
+            // Until a broken link is noticed, a write may go to a dead node, and be indeterminate.
+            for node in far_side {
+                drill.world.check_link(Direction { from: client, to: node });
+            }
             let replies = drill.run_pipeline(client, second.clone());
             assert!(
                 replies.iter().all(|reply| ["OK", "0", "1"].contains(&reply.as_str())),

@@ -732,6 +732,8 @@ fn old_checkout_succeeds_in_another_region() {
 
 #[test]
 fn checkout_in_a_region_that_catches_up_leaves_no_ordered_item() {
+    // Whether the round overtakes the pears' rows depends on the seed.
+    let was_ever_refused = std::cell::Cell::new(false);
     run_regions(&[3, 3], |drill| {
         // This tombstone makes a collection round begin as soon as the cut ends.
         let session = key("default", "session");
@@ -768,8 +770,9 @@ fn checkout_in_a_region_that_catches_up_leaves_no_ordered_item() {
         for cart in &carts {
             assert_eq!(drill.get(0, cart).as_deref(), Ok(r#"["kiwi"]"#), "{cart}");
         }
-        assert!(refusals > 0, "the rows have arrived too early");
+        was_ever_refused.set(was_ever_refused.get() || refusals > 0);
     });
+    assert!(was_ever_refused.get(), "the rows have arrived too early");
 }
 
 #[test]

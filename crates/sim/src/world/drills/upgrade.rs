@@ -48,8 +48,10 @@ fn format_rises_as_far_as_the_oldest_release_reads() {
         install(drill, 1, Release::V0_3);
         install(drill, 2, Release::Current);
         assert_eq!(formats(drill), [DataFormat::SECOND; 3]);
-        install(drill, 1, Release::Current);
+        install(drill, 1, Release::V0_4);
         assert_eq!(formats(drill), [DataFormat::THIRD; 3]);
+        install(drill, 1, Release::Current);
+        assert_eq!(formats(drill), [DataFormat::FOURTH; 3]);
     });
 }
 
@@ -57,7 +59,9 @@ fn format_rises_as_far_as_the_oldest_release_reads() {
 #[test]
 fn old_release_cannot_join_upgraded_cluster() {
     run_drill(3, 8, |drill| {
-        for (release, members) in [(Release::V0_2, 3), (Release::V0_3, 3), (Release::Current, 4)] {
+        for (release, members) in
+            [(Release::V0_2, 3), (Release::V0_3, 3), (Release::V0_4, 3), (Release::Current, 4)]
+        {
             install(drill, 3, release);
             drill.commit(0, None, StagedChange::Rebalance(drill.world.layout.ring.version));
             drill.wait(30);
