@@ -117,6 +117,8 @@ impl Cluster {
                     self.step(node, MembershipInput::Tick);
                 }
             }
+            // A starting node asks for facts that it has already, and gives up before the measurement begins.
+            Event::Frame { message: MembershipMessage::Digest(_), .. } => {}
             Event::Frame { from, to, message } if to < self.machines.len() => {
                 let from = self.ids[from];
                 self.step(to, MembershipInput::Peer { from, message });
