@@ -202,8 +202,9 @@ fn rejects_inconsistent_facts() {
     assert_eq!(slot, WireError::WrongSlot { field: "staged.change" });
     let unknown = proto().message(3, proto().varint(2, 9)).facts_error();
     assert_eq!(unknown, WireError::UnknownValue { field: "staged.slot", value: 9 });
-    let bucket =
-        proto().message(4, proto().bytes(1, b"b").message(2, proto().varint(2, 1))).facts_error();
+    let bucket = proto()
+        .message(4, proto().bytes(1, b"b").message(2, proto().varint(2, 1).message(7, proto())))
+        .facts_error();
     assert_eq!(error_field(&bucket), "bucket_fact.n");
 }
 
