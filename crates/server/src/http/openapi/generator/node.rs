@@ -7,7 +7,7 @@ use utoipa::openapi::{Content, ContentBuilder, HttpMethod, PathItem};
 
 use super::PathItems;
 use super::parts::{
-    self, ADMINISTRATION, PARAMS, document, operation, text, with_problems, with_query_params,
+    self, ADMINISTRATION, BODY, PARAMS, document, operation, text, with_problems, with_query_params,
 };
 use crate::http::problem::{Intent, Kind, kind};
 
