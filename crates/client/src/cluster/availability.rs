@@ -11,6 +11,7 @@ use crate::transport::{Call, Client};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Availability))]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "each is a field of the response")]
 pub struct AvailabilityDocument {
     /// Where gets with the default quorum fail.
     pub unreadable: u32,

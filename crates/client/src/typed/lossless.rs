@@ -88,11 +88,12 @@ impl Decimal {
         let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
         let padded = format!("{whole}{fraction}");
         let trimmed = padded.trim_end_matches('0');
+        let length = |text: &str| text.len().cast_signed() as i64;
         let power = i64::from(power.parse().unwrap_or(i32::MAX));
         Self {
             is_negative: text.starts_with('-'),
             digits: trimmed.trim_start_matches(['-', '0']).to_owned(),
-            exponent: power + (padded.len() - trimmed.len()) as i64 - fraction.len() as i64,
+            exponent: power + length(&padded) - length(trimmed) - length(fraction),
         }
     }
 }

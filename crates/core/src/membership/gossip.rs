@@ -364,7 +364,9 @@ impl FactBase {
                 None if changes.grouped() == *changes => &changes.groups(),
                 None => &changes.0,
             };
-            stamps.iter().for_each(|&changed_at| hash_stamp(&mut hasher, changed_at));
+            for &changed_at in stamps {
+                hash_stamp(&mut hasher, changed_at);
+            }
         }
         for (bucket, generation) in &self.facts.generations {
             let name = bucket.as_bytes();

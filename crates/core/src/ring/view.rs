@@ -31,6 +31,7 @@ pub enum Suspicion {
 
 /// The cluster as one node sees it at one moment.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent conditions")]
 pub struct View {
     pub me: NodeId,
     /// The newest known ring, or `None` until the node has founded or joined a cluster.

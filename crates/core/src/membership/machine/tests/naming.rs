@@ -248,7 +248,7 @@ fn members_with_new_addresses_reconnect_via_one_seed() {
     for number in 1..=3 {
         let seeds = if number == 1 { vec![] } else { vec!["new-1".to_owned()] };
         let address = Some(format!("new-{number}"));
-        world.start(id(number), &Flags { address, seeds, ..Flags::default() });
+        world.start(id(number), &Flags { seeds, address, ..Flags::default() });
     }
     world.run(Duration::from_secs(8));
     assert!(all_are_up(&world));

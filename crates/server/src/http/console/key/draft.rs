@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use serde_json::value::RawValue;
 use stator_core::object::{Metadata, Value};
-use stator_core::types::Document;
+use stator_core::types::{Document, Kind};
 use stator_db::{has_members, json};
 
 use super::super::format;
@@ -51,7 +51,7 @@ impl Draft {
             return Self::Members { json: json.to_owned(), is_complete: sample.is_none() };
         }
         // Members can still be added.
-        let container = json::kind_of(value).and_then(|kind| kind.container());
+        let container = json::kind_of(value).and_then(Kind::container);
         container.map_or(Self::NotText, |container| Self::Members {
             json: json::write(&Document::empty(container)),
             is_complete: false,
@@ -91,12 +91,11 @@ fn union(texts: &[&str]) -> Option<String> {
         let mut unmatched = counts.clone();
         for element in serde_json::from_str::<Vec<&RawValue>>(text).ok()? {
             let compact = without_whitespace(element.get());
-            match unmatched.get_mut(&compact) {
-                Some(count @ 1..) => *count -= 1,
-                _ => {
-                    *counts.entry(compact).or_default() += 1;
-                    elements.push(element.get());
-                }
+            if let Some(count @ 1..) = unmatched.get_mut(&compact) {
+                *count -= 1;
+            } else {
+                *counts.entry(compact).or_default() += 1;
+                elements.push(element.get());
             }
         }
     }
