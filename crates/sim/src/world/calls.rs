@@ -27,6 +27,11 @@ use crate::rng::Chance;
 /// How long past its timeout a client waits for a healthy node's response.
 const RESPONSE_GRACE: Duration = Duration::from_secs(2);
 
+/// Whether `r` or `w` follows the number of replicas, as it does by default.
+fn is_majority(level: Option<Level>) -> bool {
+    level.is_none_or(|level| level == Level::Quorum)
+}
+
 impl World {
     pub(super) fn next_call(&mut self, client: usize) {
         if self.healing {
@@ -98,7 +103,7 @@ impl World {
             let read =
                 properties.read_quorum(replicas, &quorum).expect("clients use valid quorums");
             let call = self.history.start_get(start, read.r(), read.pr(), read.mode());
-            if quorum.r.or(properties.mutable.quorum.r) == Some(Level::Quorum) {
+            if is_majority(quorum.r.or(properties.mutable.quorum.r)) {
                 self.majority_calls.insert(call);
             }
             return (call, Operation::Get { key, quorum, with_context: true, members: None });
@@ -126,7 +131,7 @@ impl World {
         if quorum.region_confirms == Some(Level::All) {
             self.all_regions_calls.insert(call);
         }
-        if quorum.w.or(properties.mutable.quorum.w) == Some(Level::Quorum) {
+        if is_majority(quorum.w.or(properties.mutable.quorum.w)) {
             self.majority_calls.insert(call);
         }
         let value = match kind {
