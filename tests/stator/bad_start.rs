@@ -130,14 +130,15 @@ fn only_replica_starts_on_a_missing_or_older_store_only_after_accept_loss() {
     let mut accept_loss = stator(&["accept-loss", "--data"]);
     accept_loss.arg(&node.data);
     assert_success(&node.cli(&["put", "carts", "alice", "milk"]));
-    node.stop();
+    node.freeze();
     let copied = Command::new("cp").arg("-R").args([&store, &copy]).status();
     assert!(copied.expect("there is a cp").success());
-    node.start(&[]);
+    node.resume();
+    assert_success(&node.cli(&["put", "carts", "bob", "tea"]));
     node.stop();
     node.lose_store();
     std::fs::rename(&copy, &store).expect("writable");
-    for (cause, status) in [("is a copy from before", 200), ("is missing or empty", 404)] {
+    for (cause, status) in [("is an older copy", 200), ("is missing or empty", 404)] {
         // A refused start must not make the next one succeed.
         for _ in 0..2 {
             assert_fails(node.command(&[]), 1, cause);

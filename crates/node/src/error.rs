@@ -90,7 +90,7 @@ pub enum StartError {
 pub enum Rollback {
     #[error("is missing or empty")]
     Missing,
-    #[error("is a copy from before the node's last start")]
+    #[error("is an older copy")]
     Older,
 }
 

@@ -8,6 +8,7 @@
 //! DATA/identity/join      the seed addresses of a requested, possibly unfinished join
 //! DATA/identity/backup    when the last complete backup ended
 //! DATA/identity/round     the highest collection round at any start or restore
+//! DATA/identity/mark      how far the store had synced, up to a minute before the node stopped
 //! DATA/identity/removed   present once a member has refused the node as removed
 //! DATA/identity/*.spare   space reserved for the next version of a file, in case the disk is full
 //! DATA/store/             the engine's files; beside it, a store that is quarantined or being salvaged
@@ -35,7 +36,7 @@ use stator_core::ring::{Member, Ring, RingVersion};
 use stator_store::{file_system, retry_while_busy};
 use stator_wire::proto;
 
-pub(crate) use number::{HighestRound, LastBackup};
+pub(crate) use number::{HighestRound, LastBackup, SavedMark};
 pub(crate) use saver::{Saver, spawn as spawn_saver};
 
 use self::file::{FileKind, ReadError};
@@ -275,6 +276,10 @@ impl Identity {
 
     pub(crate) fn highest_round(&self) -> HighestRound {
         HighestRound::load(self.directory.clone())
+    }
+
+    pub(crate) fn saved_mark(&self) -> SavedMark {
+        SavedMark::load(self.directory.clone())
     }
 
     /// The seeds with which an earlier boot tried to join a cluster.

@@ -157,9 +157,9 @@ impl Me {
             return Err(refusal(
                 RefusalCode::Removed,
                 format!(
-                    "{} ({}) was removed from the cluster and can't rejoin with the same id: stop \
-                     it, copy data that only it has back to the cluster with `stator cluster \
-                     rescue`, and start it with an empty data directory to join as a new node",
+                    "{} ({}) was removed from the cluster and can't rejoin with the same id: keep \
+                     it running until its /readyz says what it has handed over, and then start it \
+                     with an empty data directory to join as a new node",
                     hello.name, hello.node
                 ),
             ));

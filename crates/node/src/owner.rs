@@ -147,7 +147,10 @@ pub(crate) fn find_rollback(
     let Ok(record) = OwnerRecord::read(store) else { return Ok(None) };
     let Some(owner) = record else { return Ok(identity.had_store().then_some(Rollback::Missing)) };
     check_owner(data_dir, identity, owner)?;
-    Ok((owner.boot < identity.store_boot).then_some(Rollback::Older))
+    let next_boot = BootNumber(identity.boot.0 + 1);
+    let lacks_syncs = RunHistory::load(store)
+        .is_ok_and(|runs| runs.is_behind(next_boot, identity.saved_mark().get()));
+    Ok((owner.boot < identity.store_boot || lacks_syncs).then_some(Rollback::Older))
 }
 
 /// Whether the store's owner record is readable, so that [`open_claimed`] has checked it.

@@ -17,7 +17,7 @@ use stator_core::protocol::store::{Batch, Store, StoreError};
 use stator_core::replica::round_to_record;
 
 use crate::failure::Failure;
-use crate::identity::HighestRound;
+use crate::identity::{HighestRound, SavedMark};
 use crate::stats::WriterCounters;
 use crate::watchdog::Pulse;
 
@@ -102,6 +102,7 @@ pub(crate) struct Writer {
     pub(crate) store: Arc<dyn Store>,
     /// The store's sync mark, written with each group to detect lost data (safety rule 19).
     pub(crate) mark: Mark,
+    pub(crate) saved_mark: SavedMark,
     pub(crate) highest_round: HighestRound,
     pub(crate) counters: Arc<WriterCounters>,
     pub(crate) pulse: Arc<Pulse>,
@@ -126,6 +127,7 @@ impl Writer {
                     }
                 }
             }
+            self.saved_mark.save(self.mark);
         })
     }
 
@@ -151,6 +153,9 @@ impl Writer {
         self.counters.record_sync(count, write_time, written_at.elapsed() + inline_sync_time);
         for (shard, ticket) in waiters {
             (self.on_synced)(shard, ticket, self.mark);
+        }
+        if self.saved_mark.is_due() {
+            self.pulse.track(|| self.saved_mark.save(self.mark));
         }
         Ok(())
     }

@@ -41,6 +41,8 @@ pub(super) enum FileKind {
     Removed,
     /// The highest collection round that the store is known to have had.
     Round,
+    /// A recent sync mark of the store.
+    Mark,
 }
 
 impl FileKind {
@@ -54,6 +56,7 @@ impl FileKind {
             Self::Backup => "backup",
             Self::Removed => "removed",
             Self::Round => "round",
+            Self::Mark => "mark",
         }
     }
 
@@ -67,6 +70,7 @@ impl FileKind {
             Self::Backup => 5,
             Self::Removed => 6,
             Self::Round => 7,
+            Self::Mark => 8,
         }
     }
 }

@@ -3,9 +3,12 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use stator_core::identity::BootNumber;
 use stator_core::protocol::collect::CollectRound;
+use stator_core::protocol::mark::Mark;
 use stator_core::time::WallTime;
 
 use super::file::{self, FileKind};
@@ -92,6 +95,46 @@ impl HighestRound {
                 tracing::warn!(%error, "identity/round can't be updated");
             }
             self.unwritten = Some(round);
+        }
+    }
+}
+
+/// A recent mark of the store. It makes a node without other replicas its own witness, so that it notices a copy of the
+/// store from its latest run (rule 19).
+#[derive(Debug)]
+pub(crate) struct SavedMark {
+    directory: PathBuf,
+    mark: Mark,
+    saved_at: Instant,
+}
+
+impl SavedMark {
+    /// Each save delays the store's writes by a few syncs.
+    const INTERVAL: Duration = Duration::from_mins(1);
+
+    /// A missing or damaged file is no evidence, like the lowest mark.
+    pub(crate) fn load(directory: PathBuf) -> Self {
+        let payload = file::read(&directory, FileKind::Mark).ok().flatten();
+        let bits = payload.and_then(|bytes| bytes.try_into().ok()).map_or(0, u128::from_be_bytes);
+        let mark = Mark { boot: BootNumber((bits >> 64) as u64), syncs: bits as u64 };
+        Self { directory, mark, saved_at: Instant::now() }
+    }
+
+    pub(crate) const fn get(&self) -> Mark {
+        self.mark
+    }
+
+    pub(crate) fn is_due(&self) -> bool {
+        self.saved_at.elapsed() >= Self::INTERVAL
+    }
+
+    /// Saves a mark that the store has synced. After a failure, the previous one stays true.
+    pub(crate) fn save(&mut self, mark: Mark) {
+        self.saved_at = Instant::now();
+        let payload = [mark.boot.0.to_be_bytes(), mark.syncs.to_be_bytes()].concat();
+        match file::write(&self.directory, FileKind::Mark, &payload) {
+            Ok(()) => self.mark = mark,
+            Err(error) => tracing::debug!(%error, "identity/mark can't be updated"),
         }
     }
 }

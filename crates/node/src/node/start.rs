@@ -461,6 +461,7 @@ impl NodeParts {
             queue: writes.clone(),
             store: Arc::clone(&self.store),
             mark: Mark::first(me.boot),
+            saved_mark: self.identity.saved_mark(),
             highest_round: record_highest_round(&*self.store, &self.identity),
             counters: Arc::clone(counters),
             pulse: Arc::clone(&me.watchdog.writer),

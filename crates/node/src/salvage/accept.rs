@@ -5,6 +5,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use stator_core::protocol::mark::RunHistory;
 use stator_core::protocol::store::{Batch, Keyspace, Store, StoreError};
 use stator_core::replica::salvage::{Damage, Ownership};
 use stator_core::replica::{
@@ -83,6 +84,10 @@ pub fn accept_loss(path: &Path) -> Result<AcceptedLoss, StartError> {
     let quarantine_path =
         quarantine_path.or_else(|| data_dir.store_quarantined_after(identity.store_boot));
     let mut removal = Batch::new();
+    if rollback.is_some() {
+        // Otherwise the marks that witnesses remember would expose the same rollback again.
+        RunHistory::load(&*store).map_err(store_error)?.clear(&mut removal);
+    }
     let lost = drop_lost_objects(&*store, ownership, &mut removal).map_err(store_error)?;
     Ok(AcceptedLoss { was_missing, quarantine_path, lost, removal, store, data_dir })
 }

@@ -102,6 +102,7 @@ fn spawn_writer(
         queue: queue.clone(),
         store: store.clone(),
         mark,
+        saved_mark: SavedMark::load("/nonexistent".into()),
         highest_round,
         counters,
         pulse,
