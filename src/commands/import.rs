@@ -50,6 +50,7 @@ pub(super) async fn run(args: ImportArgs) -> CommandResult {
     };
     let client = args.connection.client().await?;
     client.ready().await?;
+    client.record_restore().await?;
     let tls = args.connection.certificates.read()?;
     let (path, encoding) = (args.source.clone(), args.encoding);
     let stream = match (source, bucket) {

@@ -248,7 +248,7 @@ async fn serve(
         );
     }
     notify_ready();
-    let handover = Handover::start(&node, settings, secret, tls);
+    let handover = Handover::start(&node, settings, secret, tls, &access);
 
     let result = tokio::select! {
         signal = signals.next() => {

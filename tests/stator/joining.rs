@@ -277,6 +277,25 @@ fn status_names_what_a_removed_node_has_kept() {
 }
 
 #[test]
+fn removed_node_hands_nothing_over_after_a_flush() {
+    let mut cluster = Cluster::with_founder_flags(3, &["--replicas", "1", "--partitions", "8"]);
+    let mut redis = crate::harness::Redis::connect(&cluster.nodes[0].resp);
+    for number in 0..30 {
+        assert_eq!(redis.command(&format!("SET {number} old")), "+OK");
+    }
+    cluster.nodes[2].stop();
+    cluster.wait_down(0, "n3");
+    crate::rescue::remove_third_node(&cluster.nodes[0]);
+    wait_until("the flush succeeds", || (redis.command("FLUSHDB") == "+OK").then_some(()));
+    cluster.nodes[2].start(&[]);
+    let reason = wait_until("the handover has ended", || {
+        unready_reason(&cluster.nodes[2]).filter(|reason| reason.contains("has handed"))
+    });
+    assert!(reason.contains("handed nothing over"), "{reason}");
+    assert_eq!(redis.command("KEYS *"), "[]");
+}
+
+#[test]
 fn cluster_that_is_founded_with_join_takes_no_data_before_its_first_commit() {
     let mut cluster = Cluster::unstarted(2, &[]);
     let [first, second] = [0, 1].map(|index| cluster.nodes[index].peer.clone());

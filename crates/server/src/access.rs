@@ -215,6 +215,11 @@ impl AccessControl {
         Some(Caller::User(name?, Some(id)))
     }
 
+    /// A token that lets this node read another's status, for two minutes.
+    pub fn status_pass(&self, access: &Access) -> String {
+        self.sign(access, &Claims::Node(PeerScope::Status))
+    }
+
     /// Signs `claims`, producing a token that expires.
     pub(crate) fn sign(&self, access: &Access, claims: &Claims) -> String {
         self.0.signer.sign(access, claims)

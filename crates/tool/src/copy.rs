@@ -45,6 +45,7 @@ impl BucketCopy {
             return Err(Failure::usage(format!("there is no bucket {}", format_key(&self.source)))
                 .with_advice("see all with `stator bucket list`"));
         }
+        self.client.retry(|| self.client.record_restore()).await?;
         let mut settings = BucketSettings::new();
         if !Bucket::fetch(&self.client, &self.target).await?.exists() {
             settings = source.overrides(&Bucket::defaults(&self.client).await?);

@@ -23,6 +23,7 @@ pub(super) async fn run(args: ImportArgs, bucket: Bytes) -> CommandResult {
     let folder = SourceDir::scan(&args.source, &args.exclude)?;
     let client = connection.client().await?;
     client.ready().await?;
+    client.record_restore().await?;
     properties::restore(
         &bucket,
         &args.source,

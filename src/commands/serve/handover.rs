@@ -8,12 +8,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use stator_client::{Client, LeftoversDocument};
-use stator_core::membership::admin::{AdminRequest, AdminResponse};
+use stator_client::{Client, Credentials, Detail, LeftoversDocument};
+use stator_core::membership::admin::{AdminRequest, AdminResponse, MemberStatus};
 use stator_core::quote::shell_path;
 use stator_node::{Node, NodeHandle, OwnStore};
 use stator_remote::remote;
-use stator_server::Tls;
+use stator_server::{AccessControl, Tls};
 use stator_tool::rescue::Notice;
 use stator_tool::rescue::handover::{self, Outcome};
 use tokio::sync::oneshot;
@@ -52,6 +52,7 @@ struct RemovedNode {
     store: OwnStore,
     data: PathBuf,
     tls: Tls,
+    access: AccessControl,
     admin_token: Option<String>,
 }
 
@@ -61,12 +62,14 @@ impl Handover {
         settings: &Settings,
         secret: &SecretSource,
         tls: &Tls,
+        access: &AccessControl,
     ) -> Self {
         let node = RemovedNode {
             handle: node.handle(),
             store: node.own_store(),
             data: settings.data.clone(),
             tls: tls.clone(),
+            access: access.clone(),
             admin_token: secret.current.as_deref().map(admin_token),
         };
         let (stop, stopped) = oneshot::channel();
@@ -133,7 +136,7 @@ impl RemovedNode {
 
     fn with_advice(&self, leftovers: &str) -> String {
         format!(
-            "{leftovers}. Its directory keeps them: stop it, and run `stator cluster rescue --data {}` on its machine",
+            "{leftovers}. Its directory keeps them. If the cluster lacks data, stop the node, and run `stator cluster rescue --data {}` on its machine",
             shell_path(&self.data)
         )
     }
@@ -171,7 +174,7 @@ impl RemovedNode {
     }
 
     async fn ready_member(&self) -> Result<Client, Failure> {
-        let mut cause = "it knows no other member".to_owned();
+        let mut cause = "none answers at its last known address".to_owned();
         for member in self.members().await {
             match member.ready().await {
                 Ok(()) => return Ok(member),
@@ -193,7 +196,7 @@ impl RemovedNode {
         .await;
     }
 
-    /// Clients for the other members of this node's last ring.
+    /// Clients for the other members of this node's last ring that answer.
     async fn members(&self) -> Vec<Client> {
         let Ok(AdminResponse::Status(status)) =
             self.handle.admin(AdminRequest::Status, STATUS_TIMEOUT).await
@@ -201,14 +204,20 @@ impl RemovedNode {
             return Vec::new();
         };
         let others = status.members.iter().filter(|member| member.id != self.handle.me());
-        let endpoints =
-            others.filter_map(|member| self.tls.peer_endpoint(&member.addresses.http).ok());
-        let client = |endpoint: stator_client::Endpoint| match &self.admin_token {
-            Some(token) => {
-                Client::new(endpoint.signed_in(stator_client::Credentials::Token(token.clone())))
-            }
-            None => Client::new(endpoint),
+        let clients = futures_util::future::join_all(others.map(|member| self.connect(member)));
+        clients.await.into_iter().flatten().collect()
+    }
+
+    /// A removed node learns no new addresses, so a stranger may have this one by now. The admin token goes there only
+    /// once the member has answered with its id.
+    async fn connect(&self, member: &MemberStatus) -> Option<Client> {
+        let endpoint = self.tls.peer_endpoint(&member.addresses.http).ok()?;
+        let with_token = |token| Client::new(endpoint.clone().signed_in(Credentials::Token(token)));
+        let Some(admin_token) = self.admin_token.clone() else {
+            return Some(Client::new(endpoint));
         };
-        endpoints.map(client).collect()
+        let visitor = with_token(self.access.status_pass(&self.handle.view().access));
+        let report = visitor.node_report(Detail::Sums).await.ok()?;
+        (report.node.id == member.id.to_string()).then(|| with_token(admin_token))
     }
 }

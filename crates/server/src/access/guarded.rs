@@ -26,6 +26,9 @@ use super::{
 };
 use crate::backend::{Backend, NodeInfo, OperationFuture};
 
+/// How long a bulk change waits for the members to hear of it. Gossip tells the others.
+const RECORD_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// The node, restricted to one client's permissions. Each connection has one, and its caller changes on
 /// sign-in. It is no [`Backend`], so a new method of that trait can't reach clients unchecked.
 pub(crate) struct GuardedBackend {
@@ -363,6 +366,17 @@ impl GuardedBackend {
             buckets.retain(|(name, _)| has_any_permission(&caller, &access, name));
         }
         reply
+    }
+
+    /// Keeps the nodes that were removed so far from handing over their objects, before a client fills or empties
+    /// buckets without them (rule 33).
+    pub(crate) async fn record_bulk_change(&self) -> Result<(), AdminError> {
+        let view = self.node.view();
+        let has_removed = view.ring.as_ref().is_some_and(|ring| !ring.removed.is_empty());
+        if view.restored < view.ring_version() && (has_removed || !view.dead.is_empty()) {
+            self.admin(AdminRequest::RecordRestore, RECORD_TIMEOUT).await?;
+        }
+        Ok(())
     }
 
     /// See [`Backend::query`]. No shard responds to a query that the client may not make.

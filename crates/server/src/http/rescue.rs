@@ -7,7 +7,6 @@ use http::{Method, StatusCode};
 use serde_json::Value;
 use stator_client::{LeftoversDocument, RescueRequest};
 use stator_core::access::Permission;
-use stator_core::membership::admin::AdminRequest;
 use stator_core::protocol::query::Query;
 use stator_core::time::Deadline;
 use stator_db::MAX_REQUEST_BYTES;
@@ -16,7 +15,7 @@ use stator_status::rescue;
 use crate::http::api_state::SharedApi;
 use crate::http::path::Target;
 use crate::http::problem::{HandlerResult, Problem, kind};
-use crate::http::query::{ADMIN_TIMEOUT, DbOptions, QueryParams};
+use crate::http::query::{DbOptions, QueryParams};
 use crate::http::{body, json};
 
 /// Memory reserved per request byte: entries expand when decoded, and both the merge and the write make
@@ -61,7 +60,7 @@ pub(super) async fn record_restore(api: SharedApi, request: Request) -> HandlerR
         return Err(Problem::method_not_allowed(request.method(), "POST"));
     }
     QueryParams::parse(Target::from_request(&request).query, &[])?;
-    api.administer(AdminRequest::RecordRestore, ADMIN_TIMEOUT).await?;
+    api.backend.record_bulk_change().await.map_err(|error| Problem::from_admin(&error))?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 

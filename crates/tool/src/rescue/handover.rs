@@ -13,7 +13,7 @@ use stator_core::offline::OfflineRows;
 use stator_core::protocol::store::StoreError;
 use stator_core::types::Seen;
 
-use super::{Mode, Notice, Totals, find_source, read_error, rescue};
+use super::{MAX_LISTED_BUCKETS, Mode, Notice, Totals, find_source, read_error, rescue};
 use crate::cluster::Remote;
 use crate::failure::Failure;
 
@@ -35,7 +35,7 @@ pub enum Obstacle {
     Damage,
     #[error("it has forced a ring of its own")]
     Diverged,
-    #[error("the cluster has had a forced recovery or a restore since")]
+    #[error("the cluster has had a forced recovery, a restore, an import or a bulk deletion since")]
     NewHistory,
 }
 
@@ -50,17 +50,26 @@ impl Outcome {
             Self::Sent(totals) => totals,
         };
         let kinds = [
-            (totals.doubtful, "strong or doubtful object"),
-            (totals.failed, "conflicting object"),
-            (totals.not_deleted, "delete"),
+            (
+                totals.doubtful,
+                "object",
+                "that the cluster may have deleted or that need an operator, as strong keys do",
+            ),
+            (totals.failed, "object", "in conflict"),
+            (totals.not_deleted, "delete", "of its own"),
         ];
-        let left: Vec<String> = (kinds.into_iter().filter(|&(count, _)| count > 0))
-            .map(|(count, kind)| counted(count, kind))
+        let left: Vec<String> = (kinds.into_iter().filter(|&(count, ..)| count > 0))
+            .map(|(count, noun, reason)| format!("{} {reason}", counted(count, noun)))
             .collect();
         let buckets: Vec<String> =
             totals.differing_buckets.iter().map(ToString::to_string).collect();
+        let example = if buckets.len() < MAX_LISTED_BUCKETS { "" } else { "for example " };
         (!left.is_empty()).then(|| {
-            format!("has handed over all but {}, in {}", left.join(" and "), buckets.join(", "))
+            format!(
+                "has handed over all but {} ({example}in {})",
+                left.join(", and "),
+                buckets.join(", ")
+            )
         })
     }
 }

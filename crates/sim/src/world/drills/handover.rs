@@ -81,7 +81,10 @@ fn handover_revives_nothing_that_was_deleted_since() {
         }
         drill.wait_until(|world| durable_object(&world.nodes[nodes[1]].disk, &cart()).is_none());
         let leftovers = hand_over(drill, remains, nodes[1]).leftovers().expect("some are doubtful");
-        assert!(leftovers.contains("doubtful") && leftovers.contains("default"), "{leftovers}");
+        assert!(
+            leftovers.contains("may have deleted") && leftovers.contains("default"),
+            "{leftovers}"
+        );
         for key in &keys {
             assert_eq!(drill.get(nodes[1], key).as_deref(), Ok(""));
         }

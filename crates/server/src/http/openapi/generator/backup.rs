@@ -54,7 +54,7 @@ pub(super) fn settings() -> PathItems {
     let restore = operation(
         "backup",
         "Announces a restore.",
-        "For `stator restore`. Nodes that were removed before it no longer hand over their objects by themselves.",
+        "For `stator restore`, `import` and `bucket copy`. Nodes that were removed before it no longer hand over their objects by themselves.",
     )
     .operation_id(Some("recordRestore"))
     .response("204", ResponseBuilder::new().description("It is recorded."));
