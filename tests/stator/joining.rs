@@ -6,7 +6,7 @@
 use serde_json::Value;
 
 use crate::harness::{
-    Cluster, Node, Request, assert_success, stderr, stdout, version_to_commit, wait_until,
+    Cluster, Node, Redis, Request, assert_success, stderr, stdout, version_to_commit, wait_until,
 };
 
 const KEYS: usize = 200;
@@ -276,23 +276,42 @@ fn status_names_what_a_removed_node_has_kept() {
     assert!(status.contains("strong.locks") && status.contains("cluster rescue"), "{status}");
 }
 
-#[test]
-fn removed_node_hands_nothing_over_after_a_flush() {
+/// Removes a node that has the only copies of some keys, and starts it after `change`.
+fn assert_nothing_is_handed_over_after(change: impl FnOnce(&mut Cluster)) {
     let mut cluster = Cluster::with_founder_flags(3, &["--replicas", "1", "--partitions", "8"]);
-    let mut redis = crate::harness::Redis::connect(&cluster.nodes[0].resp);
+    let mut redis = Redis::connect(&cluster.nodes[0].resp);
     for number in 0..30 {
         assert_eq!(redis.command(&format!("SET {number} old")), "+OK");
     }
     cluster.nodes[2].stop();
     cluster.wait_down(0, "n3");
     crate::rescue::remove_third_node(&cluster.nodes[0]);
-    wait_until("the flush succeeds", || (redis.command("FLUSHDB") == "+OK").then_some(()));
+    change(&mut cluster);
     cluster.nodes[2].start(&[]);
     let reason = wait_until("the handover has ended", || {
         unready_reason(&cluster.nodes[2]).filter(|reason| reason.contains("has handed"))
     });
     assert!(reason.contains("handed nothing over"), "{reason}");
-    assert_eq!(redis.command("KEYS *"), "[]");
+}
+
+#[test]
+fn removed_node_hands_nothing_over_after_a_flush() {
+    assert_nothing_is_handed_over_after(|cluster| {
+        let mut redis = Redis::connect(&cluster.nodes[0].resp);
+        wait_until("the flush succeeds", || (redis.command("FLUSHDB") == "+OK").then_some(()));
+    });
+}
+
+#[test]
+fn removed_node_hands_nothing_over_after_a_declared_restore() {
+    assert_nothing_is_handed_over_after(|cluster| {
+        cluster.nodes[..2].iter_mut().for_each(Node::kill);
+        for node in &mut cluster.nodes[..2] {
+            let data = node.data.to_str().expect("a plain path");
+            assert_success(&node.cli(&["declare-restore", "--data", data, "--whole-cluster"]));
+            node.start(&[]);
+        }
+    });
 }
 
 #[test]

@@ -170,6 +170,12 @@ impl Ring {
         }
     }
 
+    /// The version under which a restore counts. While a dead node is still a member, that is the ring which removes it.
+    pub fn restore_version(&self, dead: &BTreeSet<NodeId>) -> RingVersion {
+        let has_dead_member = dead.iter().any(|node| self.members.contains_key(node));
+        if has_dead_member { self.version.next() } else { self.version }
+    }
+
     /// The next ring, which moves nothing. It makes `converted` strong, and aborts all other conversions.
     #[must_use]
     pub fn deciding(&self, converted: Databases) -> Self {

@@ -282,6 +282,19 @@ impl Identity {
         SavedMark::load(self.directory.clone())
     }
 
+    /// Records a restore of the whole cluster, after which removed nodes hand nothing over (rule 33).
+    pub(crate) fn record_restore(&mut self) -> Result<(), StartError> {
+        let Some((cluster, facts)) = &mut self.cluster else { return Ok(()) };
+        if facts.restore_version() <= facts.change.restored {
+            return Ok(());
+        }
+        facts.change.restored = facts.restore_version();
+        let format = facts.format_of(self.node);
+        let save = Save::Cluster { cluster: *cluster, format, facts: Box::new(facts.clone()) };
+        write_save(&self.directory, &save)
+            .map_err(|error| StartError::unwritable(&self.directory, error))
+    }
+
     /// The seeds with which an earlier boot tried to join a cluster.
     pub(crate) fn join_seeds(&self) -> Option<String> {
         let seeds = file::read(&self.directory, FileKind::Join).ok()??;

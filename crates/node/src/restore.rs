@@ -64,6 +64,7 @@ pub fn declare_restore(path: &Path, scope: RestoreScope) -> Result<RestoreOutcom
     let (store, _) = salvage(opened, Loss::NotAccepted, &settings, &data_dir, &identity)?;
     // Update the identity first, because a store that is newer than its identity would be refused.
     identity.skip_ahead()?;
+    identity.record_restore()?;
     accept(&*store, &identity, highest_version)
         .map_err(|source| StartError::Store { path: data_dir.store(), source })?;
     Ok(RestoreOutcome::Accepted)

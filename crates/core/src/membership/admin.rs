@@ -93,7 +93,7 @@ pub enum AdminRequest {
         bucket: BucketName,
         changes: Vec<LimitChange>,
     },
-    /// Records that a backup is being restored, after which removed nodes hand nothing over (rule 33).
+    /// Records a restore, or another change in bulk, after which removed nodes hand nothing over (rule 33).
     RecordRestore,
 }
 

@@ -78,7 +78,7 @@ pub struct ChangeFacts {
     pub halted: RingVersion,
     /// Members that an operator has declared dead. No move waits for them.
     pub dead: BTreeSet<NodeId>,
-    /// The newest ring under which a backup was restored (rule 33).
+    /// The newest ring under which buckets were restored, imported or emptied in bulk (rule 33).
     pub restored: RingVersion,
 }
 
@@ -165,6 +165,17 @@ impl Facts {
         let members = self.ring.iter().flat_map(|ring| ring.members.keys());
         let alive = members.filter(|node| !self.change.dead.contains(node));
         alive.map(|&node| self.format_of(node)).min().unwrap_or(DataFormat::FIRST)
+    }
+
+    /// The value of [`ChangeFacts::restored`] for a restore that begins now. Only nodes of the fourth format hand
+    /// anything over, so there is nothing to record before it.
+    pub fn restore_version(&self) -> RingVersion {
+        match &self.ring {
+            Some(ring) if self.common_format() >= DataFormat::FOURTH => {
+                ring.restore_version(&self.change.dead)
+            }
+            _ => RingVersion::NONE,
+        }
     }
 
     pub fn shard_counts(&self) -> ShardCounts {

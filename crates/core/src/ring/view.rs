@@ -155,6 +155,14 @@ impl View {
         forced.chain([&self.restored]).any(|version| version.0 > last_before_removal)
     }
 
+    /// Whether a restore that begins now must be recorded, since a removed node might still hand something over.
+    pub fn must_record_restore(&self) -> bool {
+        self.ring.as_ref().is_some_and(|ring| {
+            let has_removed = !ring.removed.is_empty() || !self.dead.is_empty();
+            has_removed && self.restored < ring.restore_version(&self.dead)
+        })
+    }
+
     /// The part of the newest ring that lies in this node's region.
     pub fn local_ring(&self) -> Option<&Ring> {
         self.ring.as_ref()?.region(self.region)

@@ -371,9 +371,7 @@ impl GuardedBackend {
     /// Keeps the nodes that were removed so far from handing over their objects, before a client fills or empties
     /// buckets without them (rule 33).
     pub(crate) async fn record_bulk_change(&self) -> Result<(), AdminError> {
-        let view = self.node.view();
-        let has_removed = view.ring.as_ref().is_some_and(|ring| !ring.removed.is_empty());
-        if view.restored < view.ring_version() && (has_removed || !view.dead.is_empty()) {
+        if self.node.view().must_record_restore() {
             self.admin(AdminRequest::RecordRestore, RECORD_TIMEOUT).await?;
         }
         Ok(())

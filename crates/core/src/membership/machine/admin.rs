@@ -21,7 +21,7 @@ use crate::object::{BucketName, ConflictRule, Generation};
 use crate::quorum::{
     QuorumSettings, ReadQuorum, ReplicaCount, WriteQuorum, resolve_region_confirms,
 };
-use crate::ring::{Ring, RingVersion, StagedChange};
+use crate::ring::{Ring, StagedChange};
 use crate::time::{Deadline, Stamp};
 
 /// How long an operator waits for a majority to receive a staged change.
@@ -128,7 +128,8 @@ impl Membership {
                 return Ok(None);
             }
             AdminRequest::RecordRestore => {
-                let facts = restore_facts(&self.shared);
+                let mut facts = Facts::default();
+                facts.change.restored = self.shared.facts.facts().restore_version();
                 let response = AdminResponse::RestoreRecorded;
                 self.pushes.push_best_effort(id, facts, response, deadline, &mut self.shared);
                 return Ok(None);
@@ -250,16 +251,6 @@ fn discard(cx: &Shared) -> Result<AdminUpdate, AdminError> {
     cx.member_ring()?;
     let facts = staging::discard_all(cx.facts.facts(), cx.mint());
     Ok((facts, AdminResponse::Discarded))
-}
-
-/// The record of a restore under the newest ring. Only nodes of the fourth format hand anything over, so there is
-/// nothing to record before it.
-fn restore_facts(cx: &Shared) -> Facts {
-    let mut facts = Facts::default();
-    if cx.facts.facts().common_format() >= DataFormat::FOURTH {
-        facts.change.restored = cx.facts.ring().map_or(RingVersion::NONE, |ring| ring.version);
-    }
-    facts
 }
 
 fn find_bucket(bucket: &BucketName, cx: &Shared) -> Result<AdminResponse, AdminError> {

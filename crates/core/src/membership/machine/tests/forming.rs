@@ -304,3 +304,17 @@ fn new_cluster_keeps_the_newest_format_while_it_grows() {
     assert_committed(&world.commit(id(1), 2));
     assert_eq!(format(&world), Some(DataFormat::CURRENT));
 }
+
+#[test]
+fn restore_counts_for_a_dead_member_that_a_later_ring_removes() {
+    let mut world = World::cluster(1, 3);
+    let mut facts = world.facts(id(1)).clone();
+    assert_eq!(facts.restore_version(), RingVersion(2));
+    facts.change.dead.insert(id(3));
+    assert_eq!(facts.restore_version(), RingVersion(3));
+
+    assert_eq!(world.call(id(1), AdminRequest::RecordRestore), Ok(AdminResponse::RestoreRecorded));
+    world.run(Duration::from_secs(3));
+    let view = world.nodes[&id(2)].view.as_ref().expect("it runs");
+    assert!(view.has_new_history_since(RingVersion(1)));
+}
