@@ -258,40 +258,21 @@ fn removed_node_hands_over_the_writes_that_only_it_has() {
     assert!(refusal.contains("n3 was a member of another cluster"), "{refusal}");
 }
 
-#[test]
-fn status_names_what_a_removed_node_has_kept() {
-    let mut cluster = Cluster::with_founder_flags(3, &["--replicas", "1", "--partitions", "8"]);
-    for number in 0..30 {
-        let put = Request::put(format!("/v1/kv/strong.locks/{number}"), "held");
-        assert_eq!(cluster.nodes[0].send(&put).status, 204);
-    }
-    cluster.nodes[2].stop();
-    cluster.wait_down(0, "n3");
-    crate::rescue::remove_third_node(&cluster.nodes[0]);
-    cluster.nodes[2].start(&[]);
-    let status = wait_until("the status names n3", || {
-        let status = stdout(&cluster.nodes[0].cli(&["cluster", "status"]));
-        status.contains("The removed node n3 has handed over all but").then_some(status)
-    });
-    assert!(status.contains("strong.locks") && status.contains("cluster rescue"), "{status}");
-}
-
-/// Removes a node that has the only copies of some keys, and starts it after `change`.
+/// Removes a node, starts it again after `change`, and waits until the status names what it has kept.
 fn assert_nothing_is_handed_over_after(change: impl FnOnce(&mut Cluster)) {
-    let mut cluster = Cluster::with_founder_flags(3, &["--replicas", "1", "--partitions", "8"]);
-    let mut redis = Redis::connect(&cluster.nodes[0].resp);
-    for number in 0..30 {
-        assert_eq!(redis.command(&format!("SET {number} old")), "+OK");
-    }
+    let mut cluster = Cluster::with_founder_flags(3, &["--partitions", "8"]);
     cluster.nodes[2].stop();
     cluster.wait_down(0, "n3");
     crate::rescue::remove_third_node(&cluster.nodes[0]);
     change(&mut cluster);
     cluster.nodes[2].start(&[]);
-    let reason = wait_until("the handover has ended", || {
-        unready_reason(&cluster.nodes[2]).filter(|reason| reason.contains("has handed"))
+    let status = wait_until("the status names n3", || {
+        let status = stdout(&cluster.nodes[0].cli(&["cluster", "status"]));
+        status.contains("The removed node n3 has handed nothing over").then_some(status)
     });
-    assert!(reason.contains("handed nothing over"), "{reason}");
+    assert!(status.contains("a restore") && status.contains("cluster rescue"), "{status}");
+    let reason = unready_reason(&cluster.nodes[2]).expect("it serves nothing");
+    assert!(reason.contains("see its log") && !reason.contains("--data"), "{reason}");
 }
 
 #[test]

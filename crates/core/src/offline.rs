@@ -179,6 +179,13 @@ impl OfflineRows {
         RingVersion(self.ring.version.0 - u64::from(is_removed))
     }
 
+    /// Whether some partition of the node has no owner among the members with these ids.
+    pub fn has_orphaned_partition(&self, members: &[&str]) -> bool {
+        let is_member = |node: &NodeId| members.contains(&node.to_string().as_str());
+        let mut own = self.ring.table.iter().filter(|owners| owners.contains(&self.node));
+        own.any(|owners| !owners.iter().any(is_member))
+    }
+
     /// Whether the node has found damage or lost a partition, and not made up for it.
     pub fn has_known_loss(&self) -> Result<bool, StoreError> {
         let everything = StoreKey::range(Token::new(0), Token::new(u128::MAX));

@@ -98,7 +98,7 @@ impl Handover {
 impl RemovedNode {
     async fn run(&self) -> std::convert::Infallible {
         let mut record = self.load_record();
-        let mut last_state = String::new();
+        let mut last_summary = None;
         loop {
             let view = self.handle.view();
             sleep(POLL_INTERVAL).await;
@@ -118,20 +118,27 @@ impl RemovedNode {
                 },
             };
             let summary = leftovers.map(|leftovers| self.with_advice(&leftovers));
-            let state = summary.as_deref().unwrap_or(
-                "has handed over all writes that the cluster lacked, and may be stopped",
-            );
-            if state != last_state {
-                state.clone_into(&mut last_state);
-                self.handle.explain_removal(format!(
-                    "this node was removed from the ring. It {state}. To join again, start it with an empty data directory"
-                ));
+            if last_summary.as_ref() != Some(&summary) {
+                self.announce(summary.as_deref());
+                last_summary = Some(summary.clone());
             }
             if let Some(summary) = summary {
                 self.report(summary).await;
             }
             sleep(REPEAT_INTERVAL).await;
         }
+    }
+
+    /// Anybody may read `/readyz`, so only the log has the names of buckets.
+    fn announce(&self, summary: Option<&str>) {
+        let mut state = "has handed over all writes that the cluster lacked, and may be stopped";
+        if let Some(summary) = summary {
+            tracing::warn!("this node {summary}");
+            state = "has not handed over everything: see its log, or `stator cluster status`";
+        }
+        self.handle.explain_removal(format!(
+            "this node was removed from the ring. It {state}. To join again, start it with an empty data directory"
+        ));
     }
 
     fn with_advice(&self, leftovers: &str) -> String {

@@ -92,18 +92,16 @@ fn handover_revives_nothing_that_was_deleted_since() {
 }
 
 #[test]
-fn handover_leaves_strong_keys_to_the_operator() {
+fn nothing_is_handed_over_into_a_partition_that_was_given_up() {
     run_drill(3, 1, |drill| {
         drill.commit(0, None, StagedChange::Replicas(1));
         drill.wait(30);
-        let lock = key("strong.locks", "lock");
-        let nodes = drill.nodes_for(&lock);
-        drill.set(nodes[0], &lock, "held", Expiry::Never);
+        let nodes = drill.nodes_for(&cart());
+        drill.set(nodes[0], &cart(), "apple", Expiry::Never);
         drill.wait(1);
         let remains = remove(drill, nodes[0], nodes[1]);
-        let leftovers = hand_over(drill, remains, nodes[1]).leftovers().expect("the lock is left");
-        assert!(leftovers.contains("strong.locks"), "{leftovers}");
-        assert_eq!(drill.get(nodes[1], &lock).as_deref(), Ok(""));
+        drill.call(nodes[1], async |db| db.remove(cart()).await).expect("the delete succeeds");
+        assert_withheld(drill, remains, nodes[1], Obstacle::LostPartition);
     });
 }
 
