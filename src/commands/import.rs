@@ -50,7 +50,6 @@ pub(super) async fn run(args: ImportArgs) -> CommandResult {
     };
     let client = args.connection.client().await?;
     client.ready().await?;
-    client.record_restore().await?;
     let tls = args.connection.certificates.read()?;
     let (path, encoding) = (args.source.clone(), args.encoding);
     let stream = match (source, bucket) {
@@ -67,6 +66,7 @@ pub(super) async fn run(args: ImportArgs) -> CommandResult {
         _ => return Err(Failure::usage("the bucket is missing")),
     };
     let client = args.connection.with_failover(client).await?;
+    stator_remote::retry(|| client.record_restore()).await?;
     let (totals, read_result) = import::run(client, args.jobs.get(), stream, Bar::new(None)).await;
     if read_result.is_ok() || totals.read > 0 {
         totals::report(&totals, args.connection.json)?;

@@ -23,7 +23,6 @@ pub(super) async fn run(args: ImportArgs, bucket: Bytes) -> CommandResult {
     let folder = SourceDir::scan(&args.source, &args.exclude)?;
     let client = connection.client().await?;
     client.ready().await?;
-    client.record_restore().await?;
     properties::restore(
         &bucket,
         &args.source,
@@ -32,6 +31,7 @@ pub(super) async fn run(args: ImportArgs, bucket: Bytes) -> CommandResult {
     )
     .await?;
     let client = connection.with_failover(client).await?;
+    stator_remote::retry(|| client.record_restore()).await?;
     let drops = DropWatch::default();
     drops.watch(&remote(&client), &bucket).await?;
     let bar = Bar::new(Some(folder.file_count()));
