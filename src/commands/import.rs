@@ -13,6 +13,7 @@ use bytes::Bytes;
 use flate2::bufread::MultiGzDecoder;
 use stator_backup::import::{self, Address, Input, Layout, RdbOptions, Redis, Stream, Syntax};
 use stator_backup::{MARKER_FILE, is_rdb};
+use stator_client::{Client, ClientError, Outcome};
 use stator_core::lifecycle::Databases;
 use stator_core::object::BucketName;
 use stator_core::quote::shell_path;
@@ -66,13 +67,23 @@ pub(super) async fn run(args: ImportArgs) -> CommandResult {
         _ => return Err(Failure::usage("the bucket is missing")),
     };
     let client = args.connection.with_failover(client).await?;
-    stator_remote::retry(|| client.record_restore()).await?;
+    record_import(&client).await?;
     let (totals, read_result) = import::run(client, args.jobs.get(), stream, Bar::new(None)).await;
     if read_result.is_ok() || totals.read > 0 {
         totals::report(&totals, args.connection.json)?;
     }
     read_result?;
     totals::exit_status(&totals)
+}
+
+/// Keeps removed nodes from handing over older objects. This is idempotent, so it is repeated at the next endpoint even
+/// if it may have arrived.
+async fn record_import(client: &Client) -> Result<(), ClientError> {
+    let attempt = || stator_remote::retry(|| client.record_restore());
+    match attempt().await {
+        Err(error) if error.outcome() == Outcome::Indeterminate => attempt().await,
+        result => result,
+    }
 }
 
 fn layout(args: &ImportArgs, bucket: Option<Bytes>, syntax: Option<Syntax>) -> Layout {

@@ -31,7 +31,7 @@ pub(super) async fn run(args: ImportArgs, bucket: Bytes) -> CommandResult {
     )
     .await?;
     let client = connection.with_failover(client).await?;
-    stator_remote::retry(|| client.record_restore()).await?;
+    super::record_import(&client).await?;
     let drops = DropWatch::default();
     drops.watch(&remote(&client), &bucket).await?;
     let bar = Bar::new(Some(folder.file_count()));

@@ -83,13 +83,20 @@ pub fn accept_loss(path: &Path) -> Result<AcceptedLoss, StartError> {
     // An interrupted run may have made the copy, and not reported it.
     let quarantine_path =
         quarantine_path.or_else(|| data_dir.store_quarantined_after(identity.store_boot));
-    let mut removal = Batch::new();
     if rollback.is_some() {
-        // Otherwise the marks that witnesses remember would expose the same rollback again.
-        RunHistory::load(&*store).map_err(store_error)?.clear(&mut removal);
+        forget_runs(&*store).map_err(store_error)?;
     }
+    let mut removal = Batch::new();
     let lost = drop_lost_objects(&*store, ownership, &mut removal).map_err(store_error)?;
     Ok(AcceptedLoss { was_missing, quarantine_path, lost, removal, store, data_dir })
+}
+
+/// Voids the marks that witnesses remember, which would expose the accepted rollback again.
+fn forget_runs(store: &dyn Store) -> Result<(), StoreError> {
+    let mut batch = Batch::new();
+    RunHistory::load(store)?.clear(&mut batch);
+    store.write(&[batch])?;
+    store.sync()
 }
 
 /// Makes an empty store the node's own. Its rounds start above every version that the lost one may have issued.
