@@ -67,7 +67,7 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
         data_format: report.data_format.unwrap_or_default(),
         newest_data_format: DataFormat::CURRENT.0,
         last_backup_unix_ms: report.last_backup_unix_ms,
-        leftovers: report.leftovers,
+        leftovers: (!report.leftovers.is_empty()).then_some(report.leftovers),
         partitions: (detail == Detail::Partitions).then(|| replicas.collect()),
     };
     Ok(json::response(StatusCode::OK, &document))
@@ -190,9 +190,8 @@ pub(super) struct Document {
     /// When the last complete backup ended; null if the node knows of none.
     last_backup_unix_ms: Option<u64>,
     /// What running nodes that were removed have reported to this one; missing if there is nothing.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[cfg_attr(feature = "schema", schema(required = false))]
-    leftovers: Vec<stator_client::LeftoversDocument>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    leftovers: Option<Vec<stator_client::LeftoversDocument>>,
     /// Each replica; missing with `partitions=no`.
     #[serde(skip_serializing_if = "Option::is_none")]
     partitions: Option<Vec<PartitionDetail>>,
