@@ -732,8 +732,6 @@ fn old_checkout_succeeds_in_another_region() {
 
 #[test]
 fn checkout_in_a_region_that_catches_up_leaves_no_ordered_item() {
-    // Whether the round overtakes the pears' rows depends on the seed.
-    let was_ever_refused = std::cell::Cell::new(false);
     run_regions(&[3, 3], |drill| {
         // This tombstone makes a collection round begin as soon as the cut ends.
         let session = key("default", "session");
@@ -751,28 +749,27 @@ fn checkout_in_a_region_that_catches_up_leaves_no_ordered_item() {
         drill.world.network.region_bandwidth = Some(125_000);
         drill.wait(360);
         // A later item carries each head ahead of the pear's row.
-        while !drill.stores(3, &carts[0]) {
+        while !carts.iter().all(|cart| drill.stores(3, cart)) {
             for cart in &carts {
                 drill.update(0, cart, insert("kiwi"), Expiry::Never);
             }
-            drill.wait(1);
+            drill.advance(Duration::from_millis(300));
         }
         let mut refusals = 0;
         while !orders.is_empty() {
-            drill.wait(2);
             orders.retain(|(cart, context)| {
                 check_out(drill, 3, cart, Mutation::Delete, context.clone()).is_err()
             });
             refusals += orders.len();
             assert!(refusals < 2_000, "the checkouts stay refused");
+            drill.wait(2);
         }
         drill.wait(120);
         for cart in &carts {
             assert_eq!(drill.get(0, cart).as_deref(), Ok(r#"["kiwi"]"#), "{cart}");
         }
-        was_ever_refused.set(was_ever_refused.get() || refusals > 0);
+        assert!(refusals > 0, "the rows have arrived too early");
     });
-    assert!(was_ever_refused.get(), "the rows have arrived too early");
 }
 
 #[test]
