@@ -255,7 +255,7 @@ pub(crate) struct Connection {
     pub(crate) resolved: tokio::sync::OnceCell<Vec<stator_client::Endpoint>>,
 }
 
-/// TLS files for `https://` endpoints.
+/// TLS files. With one, an endpoint without a scheme uses https.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct Certificates {
     /// For https: the CA certificate to trust (PEM) [default: the system's CAs]

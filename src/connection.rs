@@ -189,9 +189,9 @@ impl Certificates {
         Tls::of_files(cacert, cert, key).map(Some).map_err(Failure::usage)
     }
 
-    /// Applies these certificates to an endpoint, if it uses TLS.
+    /// Applies these certificates to an endpoint, unless it begins with `http://`.
     pub(crate) fn apply(&self, endpoint: Endpoint) -> Result<Endpoint, Failure> {
-        if !endpoint.is_encrypted() {
+        if !endpoint.accepts_tls() {
             return Ok(endpoint);
         }
         Ok(match self.read()? {

@@ -23,6 +23,7 @@ type Options struct {
 	// User and Password replace a token (STATOR_USER, STATOR_PASSWORD, STATOR_PASSWORD_FILE).
 	User, Password string
 	// CACert is the CA's file for https endpoints (STATOR_CACERT). The default is the system's CAs.
+	// With it or with Cert, an endpoint without a scheme uses https.
 	CACert string
 	// Cert and CertKey are the files of the client's certificate (STATOR_CERT, STATOR_CERT_KEY).
 	Cert, CertKey string
@@ -39,9 +40,13 @@ func (o Options) endpoints() ([]string, error) {
 	if len(given) == 0 {
 		given = []string{cmp.Or(os.Getenv("STATOR_ENDPOINT"), defaultEndpoint)}
 	}
+	scheme := "http"
+	if caFile, certFile := o.tlsFiles(); caFile != "" || certFile != "" {
+		scheme = "https"
+	}
 	var urls []string
 	for _, text := range strings.Split(strings.Join(given, ","), ",") {
-		endpoint, ok := parseEndpoint(strings.TrimSpace(text))
+		endpoint, ok := parseEndpoint(strings.TrimSpace(text), scheme)
 		if !ok {
 			// Without the text, which may contain a password.
 			return nil, invalid("an endpoint must look like %s, without a path or credentials", defaultEndpoint)
@@ -56,9 +61,14 @@ func (o Options) endpoints() ([]string, error) {
 	return urls, nil
 }
 
-func parseEndpoint(text string) (string, bool) {
+// tlsFiles returns the paths of the CA's and the client's certificate, each of which may be empty.
+func (o Options) tlsFiles() (caFile, certFile string) {
+	return cmp.Or(o.CACert, os.Getenv("STATOR_CACERT")), cmp.Or(o.Cert, os.Getenv("STATOR_CERT"))
+}
+
+func parseEndpoint(text, defaultScheme string) (string, bool) {
 	if !strings.Contains(text, "://") {
-		text = "http://" + text
+		text = defaultScheme + "://" + text
 	}
 	parsed, err := url.Parse(text)
 	if err != nil || parsed.Hostname() == "" || parsed.User != nil || strings.Trim(parsed.Path, "/") != "" {

@@ -168,7 +168,7 @@ func (r *route) discover(ctx context.Context, timeout time.Duration) {
 	r.memberIDs = map[string]bool{}
 	for _, member := range document.Members {
 		r.memberIDs[member.ID] = true
-		url, ok := parseEndpoint(r.scheme + "://" + member.HTTP)
+		url, ok := parseEndpoint(member.HTTP, r.scheme)
 		if ok && member.State != "joining" && member.State != "removed" {
 			serving = append(serving, url)
 		}

@@ -24,8 +24,9 @@ type certificates struct {
 func (o Options) certificates(scheme string) (*certificates, error) {
 	c := &certificates{}
 	if scheme == "https" {
-		c.caFile = absolute(cmp.Or(o.CACert, os.Getenv("STATOR_CACERT")))
-		c.certFile = absolute(cmp.Or(o.Cert, os.Getenv("STATOR_CERT")))
+		caFile, certFile := o.tlsFiles()
+		c.caFile = absolute(caFile)
+		c.certFile = absolute(certFile)
 	}
 	if c.certFile != "" {
 		c.keyFile = absolute(cmp.Or(o.CertKey, os.Getenv("STATOR_CERT_KEY"), c.certFile))

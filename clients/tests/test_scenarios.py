@@ -549,6 +549,12 @@ def test_certificates(language, secure, tmp_path, name):
     assert secure.node.cli("get", "carts", name) == "1"
 
 
+def test_endpoint_without_a_scheme_uses_the_certificates(language, secure, name):
+    options = secure.tls | {"token": secure.token, "endpoints": secure.node.url.removeprefix("https://")}
+    language.connect(**options).bucket("carts").put(name, 1)
+    assert secure.node.cli("get", "carts", name) == "1"
+
+
 def test_renewed_certificates_are_read_again(languages, tmp_path):
     old, new, live = (tmp_path / folder for folder in ("old", "new", "live"))
     for folder, host in itertools.product((old, new), ("127.0.0.1", "shop")):

@@ -32,8 +32,13 @@ function secret(name: string): string | undefined {
   return variable(name) ?? (file && firstLine(file));
 }
 
-function endpoint(text: string): URL {
-  const full = text.includes("://") ? text : `http://${text}`;
+/** The paths of the CA's and the client's certificate. */
+export function tlsFiles(options: ClientOptions): { ca?: string; cert?: string } {
+  return { ca: options.cacert || variable("STATOR_CACERT"), cert: options.cert || variable("STATOR_CERT") };
+}
+
+function endpoint(text: string, defaultScheme: string): URL {
+  const full = text.includes("://") ? text : `${defaultScheme}://${text}`;
   const url = URL.canParse(full) ? new URL(full) : undefined;
   if (!url || !["http:", "https:"].includes(url.protocol) || url.pathname !== "/" || url.username) {
     throw new TypeError(`an endpoint must look like ${DEFAULT_ENDPOINT}, without a path or credentials`);
@@ -43,7 +48,9 @@ function endpoint(text: string): URL {
 
 export function endpoints(options: ClientOptions): string[] {
   const given = options.endpoints ?? variable("STATOR_ENDPOINT") ?? DEFAULT_ENDPOINT;
-  const urls = (typeof given === "string" ? given.split(",") : given).map((text) => endpoint(text.trim()));
+  const { ca, cert } = tlsFiles(options);
+  const scheme = ca || cert ? "https" : "http";
+  const urls = (typeof given === "string" ? given.split(",") : given).map((text) => endpoint(text.trim(), scheme));
   if (new Set(urls.map((url) => url.protocol)).size !== 1) {
     throw new TypeError("give at least one endpoint, and use either http or https for all of them");
   }

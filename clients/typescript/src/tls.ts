@@ -7,7 +7,7 @@ import { resolve } from "node:path";
 import { createSecureContext, type SecureContext } from "node:tls";
 
 import { pem } from "./credential-file.js";
-import { type ClientOptions, variable } from "./settings.js";
+import { type ClientOptions, tlsFiles, variable } from "./settings.js";
 
 type Connect = https.Agent["createConnection"];
 
@@ -19,8 +19,7 @@ interface Files {
 }
 
 function pathsOf(options: ClientOptions): Files {
-  const ca = options.cacert || variable("STATOR_CACERT");
-  const cert = options.cert || variable("STATOR_CERT");
+  const { ca, cert } = tlsFiles(options);
   const key = cert && (options.certKey || (variable("STATOR_CERT_KEY") ?? cert));
   // The program may change its directory later.
   return { ca: ca && resolve(ca), cert: cert && resolve(cert), key: key && resolve(key) };

@@ -1,5 +1,5 @@
 //! The address of a node's HTTP API: `http://host:port` or `https://host:port`. It may include credentials,
-//! as in `http://user:password@host:port`.
+//! as in `http://user:password@host:port`. Without a scheme, it uses TLS if it is given TLS settings.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -19,12 +19,32 @@ pub struct Endpoint {
     /// Pins the endpoint to one of the host's addresses. If `None`, the first address to accept a connection
     /// is used.
     address: Option<SocketAddr>,
-    /// `None` for unencrypted connections.
-    tls: Option<Tls>,
+    encryption: Encryption,
     credentials: Option<Credentials>,
     /// A token that is sent only if the node requires authentication.
     fallback_token: Option<String>,
     region_confirms: Option<Level>,
+}
+
+#[derive(Clone, Eq)]
+enum Encryption {
+    /// The endpoint has no scheme, and has been given no TLS settings.
+    Unspecified,
+    Off,
+    On(Tls),
+}
+
+impl Encryption {
+    const fn tls(&self) -> Option<&Tls> {
+        if let Self::On(tls) = self { Some(tls) } else { None }
+    }
+}
+
+/// `host:port` and `http://host:port` lead to the same node.
+impl PartialEq for Encryption {
+    fn eq(&self, other: &Self) -> bool {
+        self.tls() == other.tls()
+    }
 }
 
 /// An error from parsing an endpoint.
@@ -50,12 +70,20 @@ impl Endpoint {
 
     /// Whether connections use TLS.
     pub fn is_encrypted(&self) -> bool {
-        self.tls.is_some()
+        self.tls().is_some()
     }
 
-    /// Replaces the TLS settings. Has no effect on an `http` endpoint.
+    /// Whether [`Self::with_tls`] applies: to any endpoint that doesn't begin with `http://`.
+    pub const fn accepts_tls(&self) -> bool {
+        !matches!(self.encryption, Encryption::Off)
+    }
+
+    /// Uses TLS with these settings, unless the endpoint begins with `http://`.
     pub fn with_tls(self, tls: &Tls) -> Self {
-        Self { tls: self.tls.map(|_| tls.clone()), ..self }
+        if !self.accepts_tls() {
+            return self;
+        }
+        Self { encryption: Encryption::On(tls.clone()), ..self }
     }
 
     /// Returns the endpoint of the member at `address` (`host:port`), with the same settings.
@@ -104,7 +132,7 @@ impl Endpoint {
 
     /// The TLS settings, or `None` for unencrypted connections.
     pub fn tls(&self) -> Option<&Tls> {
-        self.tls.as_ref()
+        self.encryption.tls()
     }
 
     pub(crate) fn scheme(&self) -> Scheme {
@@ -122,11 +150,14 @@ impl FromStr for Endpoint {
         // A bare port such as `:7411` refers to this machine.
         let local = text.strip_prefix(':').map(|port| format!("127.0.0.1:{port}"));
         let text = local.as_deref().unwrap_or(text);
-        let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
-        let is_encrypted = scheme.eq_ignore_ascii_case("https");
-        if !is_encrypted && !scheme.eq_ignore_ascii_case("http") {
-            return Err(invalid("its scheme is neither http nor https"));
-        }
+        let (encryption, rest) = match text.split_once("://") {
+            None => (Encryption::Unspecified, text),
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (Encryption::Off, rest),
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => {
+                (Encryption::On(Tls::system()), rest)
+            }
+            Some(_) => return Err(invalid("its scheme is neither http nor https")),
+        };
         let rest = rest.strip_suffix('/').unwrap_or(rest);
         let (user, rest) = match rest.rsplit_once('@') {
             Some((user, rest)) => (Some(user), rest),
@@ -142,17 +173,16 @@ impl FromStr for Endpoint {
         if authority.host().is_empty() {
             return Err(invalid("the host is missing"));
         }
-        if is_encrypted && authority.port().is_none() {
+        if encryption.tls().is_some() && authority.port().is_none() {
             authority = parse(&format!("{rest}:443"))?;
         }
         if authority.port_u16().is_none() {
             return Err(invalid("the port is missing"));
         }
-        let tls = is_encrypted.then(Tls::system);
         Ok(Self {
             authority,
             address: None,
-            tls,
+            encryption,
             credentials,
             fallback_token: None,
             region_confirms: None,

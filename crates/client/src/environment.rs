@@ -42,15 +42,15 @@ pub enum EnvironmentError {
 
 impl RingOptions {
     /// Reads options from `STATOR_ENDPOINT` (a comma-separated list, by default the demo's first node),
-    /// `STATOR_CLIENT_KEY` and `STATOR_CLIENT_KEY_FILE`. TLS endpoints also use the files named by
-    /// `STATOR_CACERT`, `STATOR_CERT` and `STATOR_CERT_KEY`. Credentials come from
+    /// `STATOR_CLIENT_KEY` and `STATOR_CLIENT_KEY_FILE`. Unless an endpoint begins with `http://`, it uses TLS with the files
+    /// named by `STATOR_CACERT`, `STATOR_CERT` and `STATOR_CERT_KEY`. Credentials come from
     /// [`Credentials::from_environment`].
     pub fn from_environment() -> Result<Self, EnvironmentError> {
         let text = variable("STATOR_ENDPOINT").unwrap_or_else(|| DEFAULT_ENDPOINT.to_owned());
         let endpoints = text.split(',').map(|text| text.trim().parse::<Endpoint>());
         let mut endpoints = endpoints.collect::<Result<Vec<_>, _>>()?;
         let files = ["STATOR_CACERT", "STATOR_CERT", "STATOR_CERT_KEY"].map(variable);
-        if files.iter().any(Option::is_some) && endpoints.iter().any(Endpoint::is_encrypted) {
+        if files.iter().any(Option::is_some) && endpoints.iter().any(Endpoint::accepts_tls) {
             let [ca_file, certificate, key] =
                 files.each_ref().map(|file| file.as_deref().map(Path::new));
             let tls = Tls::of_files(ca_file, certificate, key)?;

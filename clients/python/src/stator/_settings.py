@@ -31,17 +31,24 @@ def check_names(given: Iterable[str], known: type) -> None:
         raise TypeError(f"unknown options: {', '.join(sorted(unknown))}")
 
 
-def endpoints(given: str | Sequence[str] | None) -> list[str]:
+def tls_files(options: Options) -> tuple[str, str]:
+    """The paths of the CA's and the client's certificate, each of which may be empty."""
+    cacert = options.get("cacert") or os.environ.get("STATOR_CACERT", "")
+    return cacert, options.get("cert") or os.environ.get("STATOR_CERT", "")
+
+
+def endpoints(given: str | Sequence[str] | None, options: Options) -> list[str]:
     if given is None:
         given = os.environ.get("STATOR_ENDPOINT") or DEFAULT_ENDPOINT
-    urls = [_endpoint(text.strip()) for text in (given.split(",") if isinstance(given, str) else given)]
+    scheme = "https" if any(tls_files(options)) else "http"
+    urls = [_endpoint(text.strip(), scheme) for text in (given.split(",") if isinstance(given, str) else given)]
     if len({urlsplit(url).scheme for url in urls}) != 1:
         raise ValueError("give at least one endpoint, and use either http or https for all of them")
     return urls
 
 
-def _endpoint(text: str) -> str:
-    url = urlsplit(text if "://" in text else f"http://{text}")
+def _endpoint(text: str, default_scheme: str) -> str:
+    url = urlsplit(text if "://" in text else f"{default_scheme}://{text}")
     if url.scheme not in ("http", "https") or not url.hostname or url.port == 0 or url.path.strip("/") or url.username:
         raise ValueError(f"an endpoint must look like {DEFAULT_ENDPOINT}, without a path or credentials")
     return f"{url.scheme}://{url.netloc}"

@@ -10,15 +10,14 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from . import _credential_file
-from ._settings import Options
+from ._settings import Options, tls_files
 
 
 def context(options: Options, scheme: str) -> ssl.SSLContext:
     if scheme != "https":
         # Never used; loading the system's CAs is slow.
         return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    cacert = options.get("cacert") or os.environ.get("STATOR_CACERT")
-    cert = options.get("cert") or os.environ.get("STATOR_CERT")
+    cacert, cert = tls_files(options)
     key = cert and (options.get("cert_key") or os.environ.get("STATOR_CERT_KEY") or cert)
     # The program may change its directory later.
     files = _Files(*(os.path.abspath(path) if path else "" for path in (cacert, cert, key)))

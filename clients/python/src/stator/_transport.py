@@ -28,7 +28,7 @@ HEADER_ENCODING = "latin-1"
 class BaseDriver:
     def __init__(self, endpoints: str | Sequence[str] | None, options: _settings.Options) -> None:
         _settings.check_names(options, _settings.Options)
-        seeds = _settings.endpoints(endpoints)
+        seeds = _settings.endpoints(endpoints, options)
         timeout, discover = seconds(options.get("timeout", DEFAULT_TIMEOUT)), options.get("discover", True)
         self.route = Route(seeds, timeout, discover=discover, region_confirms=options.get("region_confirms"))
         self.writers = Writers()

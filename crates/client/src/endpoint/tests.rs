@@ -18,6 +18,19 @@ fn scheme_is_optional() {
 }
 
 #[test]
+fn tls_settings_apply_unless_the_scheme_is_http() {
+    for (text, expected) in [
+        ("n1:7411", "https://n1:7411"),
+        ("https://n1:7411", "https://n1:7411"),
+        ("http://n1:7411", "http://n1:7411"),
+    ] {
+        let endpoint: Endpoint = text.parse().expect("an endpoint");
+        assert_eq!(endpoint.with_tls(&Tls::system()).to_string(), expected);
+    }
+    assert_eq!("n1:7411".parse::<Endpoint>(), "http://n1:7411".parse());
+}
+
+#[test]
 fn errors_state_reason() {
     let cases = [
         ("https://:7411", "host is missing"),
