@@ -1,16 +1,18 @@
 //! Reads a stopped node's rows, in the order and with the context that a rescue needs.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::bucket::BucketFact;
 use crate::encoded::EncodedState;
 use crate::feature::DataFormat;
 use crate::hints::{Hint, HintKey};
 use crate::identity::{ClusterId, NodeId};
 use crate::lifecycle::Lifecycles;
 use crate::membership::facts::Facts;
-use crate::object::{ObjectKey, ObjectState, StrongState};
+use crate::object::{BucketName, ObjectKey, ObjectState, StrongState};
 use crate::protocol::store::{KeyRange, Keyspace, ReadStore, ScanItem, StoreError};
 use crate::replica::readable::has_lost_partition;
 use crate::replica::{Rounds, StoreKey, decode_record, quarantine_rows};
@@ -39,7 +41,10 @@ pub struct OfflineRows {
     store: Arc<dyn ReadStore>,
     rounds: Rounds,
     lifecycles: Lifecycles,
+    buckets: BTreeMap<BucketName, BucketFact>,
     ring: Arc<Ring>,
+    /// The ring before `ring`, if data was still moving, or if `ring` has removed the node.
+    previous_ring: Option<Arc<Ring>>,
     /// The newest format that every member of `ring` had reported.
     common_format: DataFormat,
     /// A stack of the remaining scans, with the current one on top.
@@ -124,6 +129,8 @@ impl OfflineRows {
             let scan = |keyspace| Scan { keyspace, pass, range: range.clone(), is_checked: false };
             [Keyspace::Hints, Keyspace::Objects].map(scan)
         });
+        let needs_previous = !facts.is_settled(ring.version) || ring.removed.contains(&node);
+        let previous_ring = if needs_previous { facts.change.previous.clone() } else { None };
         Ok(Self {
             cluster: ring.cluster,
             unreadable: 0,
@@ -134,8 +141,10 @@ impl OfflineRows {
             store,
             rounds,
             lifecycles: facts.lifecycles(),
+            buckets: facts.buckets.clone(),
             common_format: facts.common_format(),
             ring,
+            previous_ring,
             scans: scans.collect(),
             last_search: None,
             readable_ranges,
@@ -179,11 +188,16 @@ impl OfflineRows {
         RingVersion(self.ring.version.0 - u64::from(is_removed))
     }
 
-    /// Whether some partition of the node has no owner among the members with these ids.
-    pub fn has_orphaned_partition(&self, members: &[&str]) -> bool {
-        let is_member = |node: &NodeId| members.contains(&node.to_string().as_str());
-        let mut own = self.ring.table.iter().filter(|owners| owners.contains(&self.node));
-        own.any(|owners| !owners.iter().any(is_member))
+    /// Whether none of the members with these ids has stored the object as its primary. After a change of the ring,
+    /// either ring may have had the only copies.
+    pub fn is_orphaned(&self, key: &ObjectKey, members: &[&str]) -> bool {
+        let is_member = |node: NodeId| members.contains(&node.to_string().as_str());
+        let has_lost_all = |ring: &Ring| {
+            let fact = self.buckets.get(key.bucket());
+            let n = fact.map_or(ring.replicas, |fact| fact.properties(ring).fixed.n);
+            !ring.all_primaries(ring.partition_of(key.token()), n).any(is_member)
+        };
+        has_lost_all(&self.ring) || self.previous_ring.as_deref().is_some_and(has_lost_all)
     }
 
     /// Whether the node has found damage or lost a partition, and not made up for it.

@@ -65,7 +65,8 @@ enum Mode {
     Operator,
     /// An operator who accepts that deleted data may return.
     WithDoubtful,
-    /// The removed node itself, which was last a member of this ring. It changes no strong key.
+    /// The removed node itself, which was last a member of this ring. It changes no strong key, and sends no object
+    /// whose primaries were all given up: a client's delete has found nothing then, and left no trace.
     Handover(RingVersion),
 }
 
@@ -221,6 +222,9 @@ async fn send_rows(
     let applied_removals = totals.put_back;
     rescue.has_missed_rows = node_data.has_missed_rows();
     let mut raise_result = Ok(());
+    let members = rescue.client.overview().await?.cluster.members;
+    let remaining = members.iter().filter(|member| !member.is_removed());
+    let member_ids: Vec<&str> = remaining.map(|member| member.id.as_str()).collect();
     loop {
         let batch = node_data.next_batch().map_err(read_error)?;
         if batch.is_empty() {
@@ -232,8 +236,14 @@ async fn send_rows(
             raise_result = rescue.raise_versions(highest).await;
         }
         max_version = max_version.max(highest);
+        let is_withheld = |OfflineObject { key, state, head, .. }: &OfflineObject| {
+            matches!(rescue.mode, Mode::Handover(_))
+                && state.as_ref().is_ok_and(|state| has_value(key, state, head.as_ref()))
+                && node_data.is_orphaned(key, &member_ids)
+        };
         let mut results = stream::iter(batch)
             .map(async |object| match &raise_result {
+                _ if is_withheld(&object) => (Ok(RescueResponse::Doubtful), object.key),
                 Err(failure) if object.key.bucket().is_strong() => {
                     (Err(failure.cause().to_owned()), object.key)
                 }

@@ -37,9 +37,6 @@ pub enum Obstacle {
     Diverged,
     #[error("the cluster has had a forced recovery, a restore, an import or a bulk deletion since")]
     NewHistory,
-    /// Clients have deleted objects there without finding them, which has left no trace.
-    #[error("all owners of some partitions were given up, so deleted objects could return")]
-    LostPartition,
 }
 
 impl Outcome {
@@ -120,12 +117,6 @@ async fn find_obstacle(
         }
         result => result?,
     };
-    let members = client.overview().await?.cluster.members;
-    let remaining = members.iter().filter(|member| !member.is_removed());
-    let ids: Vec<&str> = remaining.map(|member| member.id.as_str()).collect();
-    if rows.has_orphaned_partition(&ids) {
-        return Ok(Some(Obstacle::LostPartition));
-    }
     Ok(is_damaged(client, rows).await.map_err(read_error)?.then_some(Obstacle::Damage))
 }
 

@@ -1,5 +1,6 @@
 //! A node that learns of its removal sends what needs no operator's judgement, and nothing else (rule 33).
 
+use stator_core::bucket::MutableProperties;
 use stator_core::membership::admin::AdminRequest;
 use stator_core::object::ObjectKey;
 use stator_core::ring::StagedChange;
@@ -91,18 +92,38 @@ fn handover_revives_nothing_that_was_deleted_since() {
     });
 }
 
+/// The cart has a single replica, by the ring's or by its bucket's choice. So its delete finds nothing.
 #[test]
-fn nothing_is_handed_over_into_a_partition_that_was_given_up() {
-    run_drill(3, 1, |drill| {
-        drill.commit(0, None, StagedChange::Replicas(1));
-        drill.wait(30);
-        let nodes = drill.nodes_for(&cart());
-        drill.set(nodes[0], &cart(), "apple", Expiry::Never);
-        drill.wait(1);
-        let remains = remove(drill, nodes[0], nodes[1]);
-        drill.call(nodes[1], async |db| db.remove(cart()).await).expect("the delete succeeds");
-        assert_withheld(drill, remains, nodes[1], Obstacle::LostPartition);
-    });
+fn handover_revives_nothing_whose_replicas_were_all_given_up() {
+    for is_ring_small in [true, false] {
+        run_drill(4, 1, |drill| {
+            let single = key("single", "cart");
+            if is_ring_small {
+                drill.commit(0, None, StagedChange::Replicas(1));
+            } else {
+                let create = AdminRequest::SetBucket {
+                    bucket: single.bucket().clone(),
+                    n: Some(1),
+                    conflicts: None,
+                    mutable: MutableProperties::default(),
+                    changed: Vec::new(),
+                };
+                drill.world.send_admin_request(0, create);
+            }
+            drill.wait(30);
+            let nodes = drill.nodes_for(&single);
+            drill.set(nodes[0], &single, "apple", Expiry::Never);
+            drill.wait(1);
+            let remains = remove(drill, nodes[0], nodes[1]);
+            let doomed = single.clone();
+            drill.call(nodes[1], async |db| db.remove(doomed).await).expect("the delete succeeds");
+            let leftovers = hand_over(drill, remains, nodes[1]).leftovers();
+            assert_eq!(drill.get(nodes[1], &single).as_deref(), Ok(""));
+            assert!(
+                leftovers.is_some_and(|text| text.contains("1 object") && text.contains("single"))
+            );
+        });
+    }
 }
 
 #[test]
