@@ -57,6 +57,7 @@ fn config(dir: &TempDir) -> NodeConfig {
         disk_reserve: DiskReserve::Bytes(0),
         slow_threshold: None,
         traces: stator_node::Traces::default(),
+        freezes: stator_node::FreezeDetector::default(),
         region: None,
     }
 }

@@ -10,12 +10,12 @@ use std::time::Duration;
 use rustix::process::{Signal, getpid, getppid, kill_process};
 use stator_core::membership::facts::Addresses;
 use stator_node::{
-    Api, Engine, FoundingMode, HintLimits, Node, NodeConfig, RestoreOutcome, RestoreScope, Traces,
-    declare_restore,
+    Api, Engine, FoundingMode, FreezeDetector, HintLimits, Node, NodeConfig, RestoreOutcome,
+    RestoreScope, Traces, declare_restore,
 };
 use stator_server::tls::Identity;
 use stator_server::{
-    AccessControl, Audit, FreezeDetector, HttpConfig, HttpListeners, NativeConfig, RespConfig, Tls,
+    AccessControl, Audit, HttpConfig, HttpListeners, NativeConfig, RespConfig, Tls,
 };
 use stator_store::{DiskSettings, file_system};
 use stator_wire::secret::{Keyring, Secret};
@@ -168,6 +168,7 @@ async fn serve(
         config.advertise.resp = settings.advertised_address(*address);
     }
     config.traces = exporter.as_ref().map(|exporter| exporter.traces(settings)).unwrap_or_default();
+    let freezes = config.freezes.clone();
     let founds_cluster =
         config.join.is_empty() && config.founding == FoundingMode::IfEmpty && is_empty;
     let node = tokio::select! {
@@ -188,7 +189,7 @@ async fn serve(
         }
     }
     let access = access_control(settings, secret, node.handle().name())?;
-    let freezes = FreezeDetector::start(node.handle().outage_probe()).map_err(|error| {
+    freezes.start(node.handle().outage_probe()).map_err(|error| {
         Failure::new(format!("can't start a thread: {error}"))
             .with_advice("raise the limit of processes (`ulimit -u`, or TasksMax in systemd)")
     })?;
@@ -429,6 +430,7 @@ fn node_config(settings: &Settings, secret: &SecretSource) -> NodeConfig {
         disk_reserve: settings.disk_reserve,
         slow_threshold: settings.slow_threshold,
         traces: Traces::default(),
+        freezes: FreezeDetector::default(),
     }
 }
 

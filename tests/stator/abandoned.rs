@@ -4,7 +4,7 @@ use std::io::{Write, read_to_string};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use crate::harness::{Node, Redis, wait_until};
+use crate::harness::{Cluster, Node, Redis, json, wait_until};
 
 #[test]
 fn resumed_node_refuses_writes_queued_during_freeze() {
@@ -47,10 +47,41 @@ fn write_whose_client_has_closed_is_refused_after_a_short_freeze() {
     impatient.send(&["SET", "k", "abandoned"]);
     drop(impatient);
     // The fault, which is far shorter than the node's timeout.
-    std::thread::sleep(Duration::from_millis(700));
+    std::thread::sleep(Duration::from_millis(150));
     node.resume();
     wait_until("the closed connection is served", || {
         patient.command("INFO clients").contains("connected_clients:1\r").then_some(())
     });
     assert_eq!(patient.command("GET k"), "kept");
+}
+
+#[test]
+fn write_that_waits_at_a_frozen_replica_runs_only_if_its_client_stays() {
+    let cluster = Cluster::with_flags(2, &["--replicas", "1", "--request-timeout", "10s"]);
+    let [coordinator, replica] = &cluster.nodes[..] else { unreachable!("there are two") };
+    let mut keys = (0..).map(|number| format!("key{number}")).filter(|key| {
+        json(&coordinator.cli(&["locate", "redis.0", key, "--json"]))["primaries"][0]["name"]
+            == "n2"
+    });
+    let [abandoned, awaited] = [(); 2].map(|()| keys.next().expect("n2 has half of all keys"));
+    let mut patient = Redis::connect(&coordinator.resp);
+    let mut impatient = Redis::connect(&coordinator.resp);
+    let first = format!("SET {abandoned} kept");
+    wait_until("the key is stored", || (impatient.command(&first) == "+OK").then_some(()));
+
+    replica.freeze();
+    impatient.send(&["SET", &abandoned, "old"]);
+    patient.send(&["SET", &awaited, "new"]);
+    // The client's timeout, and the rest of the freeze.
+    std::thread::sleep(Duration::from_millis(400));
+    drop(impatient);
+    std::thread::sleep(Duration::from_millis(400));
+    replica.resume();
+
+    assert_eq!(patient.reply(), "+OK");
+    wait_until("the closed connection is served", || {
+        patient.command("INFO clients").contains("connected_clients:1\r").then_some(())
+    });
+    assert_eq!(patient.command(&format!("GET {abandoned}")), "kept");
+    assert_eq!(patient.command(&format!("GET {awaited}")), "new");
 }

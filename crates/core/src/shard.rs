@@ -178,6 +178,8 @@ pub struct Shard {
     /// Whether this node is still connecting to any peer that requests may need.
     is_connecting: bool,
     forwarded: ForwardedPuts,
+    /// When the latest freeze of the process has ended.
+    thawed_at: Option<Instant>,
     parking: Parking,
     /// Shared by the inputs that resume together.
     resumed_object: cold::PreloadedObject,
@@ -216,6 +218,7 @@ impl Shard {
             postponed: BTreeMap::new(),
             is_connecting: true,
             forwarded: ForwardedPuts::default(),
+            thawed_at: None,
             parking: Parking::default(),
             resumed_object: cold::PreloadedObject::new(),
             strong: StrongKeys::new(random.child("strong keys")),
@@ -337,6 +340,7 @@ impl Shard {
             Input::Started => self.on_started(env),
             Input::Disk(level) => self.shared.disk = level,
             Input::Headroom(headroom) => self.shared.budget.headroom = headroom,
+            Input::Thawed => self.thawed_at = Some(now.instant),
             Input::Query { id, query } => self.on_query(id, query, env),
             Input::Stopping => self.stop(env),
             Input::LinkUp(peer) => {

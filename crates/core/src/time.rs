@@ -6,6 +6,10 @@
 
 use std::time::Duration;
 
+/// The shortest standstill of a process that counts as a freeze. A busy or throttled machine has shorter ones all the
+/// time, and an ordinary request can take as long.
+pub const MIN_FREEZE: Duration = Duration::from_millis(100);
+
 /// A time on the node's own monotonic clock, in microseconds since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant(u64);

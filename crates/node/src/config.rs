@@ -12,6 +12,7 @@ use stator_core::token::PartitionCount;
 use stator_store::DiskSettings;
 use stator_wire::secret::Keyring;
 
+use crate::freeze::FreezeDetector;
 use crate::span::Traces;
 
 /// Whether a node may found a cluster (rule 14, planning). Ignored if the data directory belongs to a
@@ -88,6 +89,8 @@ pub struct NodeConfig {
     pub slow_threshold: Option<Duration>,
     /// Which requests are traced, and where their spans go.
     pub traces: Traces,
+    /// Shared with the APIs. The caller starts it.
+    pub freezes: FreezeDetector,
 }
 
 /// The disk space kept free for reads, deletes and repair, which continue when new values are refused.

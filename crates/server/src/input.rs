@@ -9,9 +9,9 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use stator_core::protocol::request::RequestError;
 use stator_core::time::Instant;
 use stator_db::input::{InputAge, Reading};
+use stator_node::FreezeDetector;
 
 pub(crate) use self::socket::TrackedSocket;
-use crate::freeze::FreezeDetector;
 
 /// The age of the input of a listener, a connection or a request.
 #[derive(Debug)]
@@ -75,7 +75,7 @@ impl Input {
         let mut state = self.state.lock();
         if state.next_freeze < self.freezes.count() {
             let State { age, next_freeze } = &mut *state;
-            self.freezes.report(next_freeze, age);
+            self.freezes.report(next_freeze, |since, duration| age.on_freeze(since, duration));
         }
         state
     }
@@ -149,3 +149,6 @@ impl Arrival {
         connection.expire();
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -14,7 +14,6 @@ pub mod backend;
 mod budget;
 mod clock;
 mod feed;
-mod freeze;
 pub mod http;
 mod input;
 mod listener;
@@ -29,7 +28,6 @@ mod workers;
 
 pub use access::{AccessControl, Audit, WithoutUsers};
 pub use backend::{Backend, BackendFuture};
-pub use freeze::FreezeDetector;
 pub use http::{HttpConfig, HttpListeners, serve, serve_with_limits};
 pub use listener::ConnectionLimits;
 pub use memory::Memory;

@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use socket2::SockRef;
+use stator_node::{FreezeDetector, FreezeWatcher};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
@@ -18,7 +19,6 @@ use tokio::time::{sleep_until, timeout};
 use self::pacer::Pacer;
 use crate::access::{ConnectionSlot, SPARE_CONNECTIONS};
 use crate::backend::Backend;
-use crate::freeze::{FreezeDetector, Watcher};
 use crate::input::{Input, TrackedSocket};
 use crate::socket::Socket;
 use crate::tls::AcceptError;
@@ -116,7 +116,7 @@ where
     let mut refusals = RefusalLog::default();
     let mut closes_at = None;
     let backlog = Input::since_start(freezes);
-    let mut watcher = Watcher::new(freezes);
+    let mut watcher = FreezeWatcher::new(freezes);
     let mut pacer = Pacer::default();
     // The runtime of the next connection.
     let mut shard = None;

@@ -22,8 +22,9 @@ mod topology;
 
 pub use connection::{serve, serve_with_limits};
 
+use stator_node::FreezeDetector;
+
 use crate::access::{AccessControl, WithoutUsers};
-use crate::freeze::FreezeDetector;
 use crate::memory::Memory;
 
 #[derive(Clone, Debug)]

@@ -39,9 +39,10 @@ pub use connection::{serve, serve_with_limits};
 
 use std::time::Duration;
 
+use stator_node::FreezeDetector;
+
 use crate::access::{AccessControl, WithoutUsers};
 use crate::backend::DEFAULT_TIMEOUT;
-use crate::freeze::FreezeDetector;
 use crate::memory::Memory;
 use crate::tls::Tls;
 

@@ -26,6 +26,7 @@ use crate::quorum::QuorumMode;
 use crate::quorum::Thresholds;
 use crate::ring::{Ring, RingVersion};
 use crate::step::{Event, StepContext};
+use crate::time::Instant;
 
 #[derive(Clone, Debug)]
 pub struct Forward {
@@ -35,6 +36,8 @@ pub struct Forward {
     mode: QuorumMode,
     needed: u8,
     target: NodeId,
+    /// When the put was sent to `target`.
+    sent_at: Instant,
     tried: Vec<NodeId>,
     /// The error to return if no node accepts the put.
     refusal: RequestError,
@@ -76,7 +79,8 @@ impl Forward {
         let next = next_replica(&request.key, mode, &[], ring, cx);
         let target = next.ok_or_else(|| refusal.clone())?;
         let tried = vec![target];
-        let forward = Self { info, origin, request, mode, needed, target, tried, refusal };
+        let sent_at = cx.now.instant;
+        let forward = Self { info, origin, request, mode, needed, target, sent_at, tried, refusal };
         forward.send(ring, cx);
         cx.set_timer(info.deadline.at(), Timer::Deadline(info.id));
         Ok(forward)
@@ -201,6 +205,7 @@ impl Forward {
         let next = next_replica(&self.request.key, self.mode, &self.tried, ring, cx);
         let Some(next) = next else { return false };
         self.target = next;
+        self.sent_at = cx.now.instant;
         self.tried.push(next);
         self.send(ring, cx);
         true
@@ -237,10 +242,13 @@ impl Forward {
                 self.record_refusal(refusal);
                 self.fail_over(ring, cx)
             }
-            // The replica is starting, or this node's estimate of its clock is off. Probes correct the
+            // The replica was frozen or is starting, or this node's estimate of its clock is off. Probes correct the
             // estimate.
             Err(RequestError::Expired) => {
                 cx.peers.probes.demote(from);
+                if cx.peers.probes.may_have_frozen(from, now.instant.since(self.sent_at)) {
+                    return self.finish(Err(RequestError::Frozen), cx);
+                }
                 ForwardProgress::Postponed(RequestError::Expired)
             }
             // Bypass `finish`, because the replica has already counted the put in its metrics.

@@ -16,7 +16,7 @@ use crate::collections::NodeMap;
 use crate::identity::NodeId;
 use crate::protocol::message::ShardMessage;
 use crate::protocol::probe::ProcessTime;
-use crate::time::{Deadline, Instant};
+use crate::time::{Deadline, Instant, MIN_FREEZE};
 
 /// How often peers with outstanding requests are checked, and slow ones probed.
 pub const PROBE_INTERVAL: Duration = Duration::from_millis(100);
@@ -296,6 +296,11 @@ impl Probes {
     /// The lowest recent latency of a probe, at most its timeout. Zero if there has been none.
     pub fn probe_time(&self, peer: NodeId) -> Duration {
         self.peers.get(peer).and_then(|state| state.probe_time).unwrap_or_default().min(MAX_TIMEOUT)
+    }
+
+    /// Whether a request to a peer has taken so long that it may have waited through a freeze.
+    pub fn may_have_frozen(&self, peer: NodeId, elapsed: Duration) -> bool {
+        elapsed >= self.probe_time(peer) + MIN_FREEZE
     }
 
     /// Converts a deadline to a peer's clock, erring on the early side. If that clock is unknown, the result

@@ -67,6 +67,8 @@ pub enum Input {
     Disk(DiskLevel),
     /// The spare capacity of the shard's thread has changed.
     Headroom(Headroom),
+    /// The process has been frozen until now. This precedes the messages that have arrived meanwhile.
+    Thawed,
     /// A local query. The shard responds with an [`Effect::QueryResponse`] with the same id.
     Query { id: QueryId, query: Query },
     /// The node is shutting down gracefully. No new work starts, but other inputs may still arrive.

@@ -615,6 +615,9 @@ pub enum RequestError {
     /// The deadline passed before anything was sent, or the client may have given up on the write.
     #[error("the request waited too long to be started, so it has done nothing: send it again")]
     Expired,
+    /// The write has waited at a frozen replica, which then refused it. It may be sent again if its client is still there.
+    #[error("the write waited at a node that was frozen, so it has done nothing: send it again")]
+    Frozen,
     /// The write was sent, but too few acknowledgements arrived in time. It may still take effect.
     #[error("{acked} of {needed} acknowledgements came in time: the write may appear later")]
     Indeterminate {

@@ -127,7 +127,7 @@ impl Shard {
             ShardMessage::ForwardPut { request, ring, body, remaining, expires, clock } => {
                 self.shared.replica.stamps.record(clock, env.now.wall);
                 let deadline = Deadline::after(env.now.instant, remaining);
-                let expires = self.sender_deadline(deadline, expires);
+                let expires = self.write_deadline(env.now.instant, remaining, expires);
                 let put = ForwardedPut { from, request, ring, put: *body, deadline, expires };
                 self.on_forwarded(put, env);
             }
@@ -139,9 +139,10 @@ impl Shard {
             ShardMessage::ForwardStrong {
                 request, body, remaining, expires, keeps_value, ..
             } => {
-                let deadline = Deadline::after(env.now.instant, remaining);
-                let deadline =
-                    self.sender_deadline(deadline, expires.filter(|_| body.work != Work::Read));
+                let deadline = match body.work {
+                    Work::Read => Deadline::after(env.now.instant, remaining),
+                    _ => self.write_deadline(env.now.instant, remaining, expires),
+                };
                 let origin = Origin::Forwarded { node: from, request, keeps_value };
                 self.on_forwarded_strong(from, request, origin, *body, deadline, env);
             }
@@ -229,10 +230,23 @@ impl Shard {
         }
     }
 
-    /// The client's deadline for a forwarded request. The remaining time alone wouldn't account for time
-    /// spent in socket buffers.
-    fn sender_deadline(&self, remaining: Deadline, expires: Option<ProcessTime>) -> Deadline {
-        expires.map_or(remaining, |at| remaining.no_later_than(at.to_instant(self.config.boot)))
+    /// When the client of a forwarded write may give up. The remaining time alone wouldn't account for time spent in
+    /// socket buffers.
+    ///
+    /// If the write has waited through a freeze, that time has come: the client's timeout may be shorter than the
+    /// node's, and only the sender knows whether it is still there (rule 2).
+    fn write_deadline(
+        &self,
+        now: Instant,
+        remaining: Duration,
+        expires: Option<ProcessTime>,
+    ) -> Deadline {
+        let deadline = Deadline::after(now, remaining);
+        let Some(expires) = expires else { return deadline };
+        let expires_at = expires.to_instant(self.config.boot);
+        let sent_at = expires_at.before(remaining);
+        let has_waited = self.thawed_at.is_some_and(|thawed_at| sent_at < thawed_at);
+        deadline.no_later_than(if has_waited { sent_at } else { expires_at })
     }
 
     /// Refuses a request before it has started.

@@ -63,6 +63,8 @@ pub struct InputAge {
     /// When the client last got a reply, or the node last waited for it.
     contact_at: Instant,
     read_at: Instant,
+    /// Whether the client is known to have closed the connection.
+    is_closed: bool,
     pub(super) own_writes: OwnWrites,
 }
 
@@ -97,12 +99,21 @@ impl InputAge {
         self.silenced_bytes = None;
     }
 
-    /// Records that the process stood still.
+    /// Records that the process stood still, or a replica that a write was waiting for.
     pub fn on_freeze(&mut self, started_at: Instant, duration: Duration) {
         self.on_delay(started_at);
         for delay in self.delays() {
             delay.longest_freeze = delay.longest_freeze.max(duration);
         }
+        if self.is_closed {
+            self.on_close();
+        }
+    }
+
+    /// Records that the client has closed the connection while it was waiting for a reply.
+    pub fn on_close(&mut self) {
+        self.is_closed = true;
+        self.check_close(|| true);
     }
 
     /// Records that a request has timed out. Returns when the first one before the running requests did.

@@ -86,7 +86,7 @@ pub struct InputGuard {
 #[derive(Debug)]
 pub struct Running {
     started: Started,
-    /// A copy of a write that may wait for its turn until it is late.
+    /// A copy of a write, which may have to be repeated.
     retry: Option<Operation>,
 }
 
@@ -94,8 +94,17 @@ pub struct Running {
 #[derive(Debug)]
 pub enum Ending {
     Done(ClientResult),
-    /// This write's turn didn't come within the timeout, so it needs [`InputGuard::write_late`].
+    /// This write has done nothing, and needs [`InputGuard::repeat`].
+    Unsent(UnsentWrite),
+}
+
+/// A write that has waited in vain.
+#[derive(Debug)]
+pub enum UnsentWrite {
+    /// Its turn didn't come within the timeout.
     Late(Operation),
+    /// The replica that was to mint it was frozen.
+    Frozen(Operation),
 }
 
 /// The facts about an operation that are needed after it has ended.
@@ -152,17 +161,34 @@ impl InputGuard {
         mut operation: Operation,
         timeout: Duration,
     ) -> ClientResult {
-        if let Some(running) = self.start(connection, &mut operation, timeout)? {
+        while let Some(running) = self.start(connection, &mut operation, timeout)? {
             let result = connection.send(Step::Request, operation, timeout).await;
             match self.end(connection, running, result) {
                 Ending::Done(result) => return result,
-                Ending::Late(write) => operation = write,
+                Ending::Unsent(UnsentWrite::Frozen(write)) => operation = write,
+                Ending::Unsent(UnsentWrite::Late(write)) => {
+                    operation = write;
+                    break;
+                }
             }
         }
         Box::pin(self.write_late(connection, operation, timeout)).await
     }
 
-    /// Decides whether an operation may be sent. Returns `None` for a write that needs [`Self::write_late`].
+    /// Executes the write of an [`Ending::Unsent`].
+    pub async fn repeat(
+        &self,
+        connection: &impl Connection,
+        write: UnsentWrite,
+        timeout: Duration,
+    ) -> ClientResult {
+        match write {
+            UnsentWrite::Late(write) => self.write_late(connection, write, timeout).await,
+            UnsentWrite::Frozen(write) => self.execute(connection, write, timeout).await,
+        }
+    }
+
+    /// Decides whether an operation may be sent. Returns `None` for a late write, which needs [`Self::execute`].
     #[inline]
     pub fn start(
         &self,
@@ -182,7 +208,7 @@ impl InputGuard {
             }
             started.max_stamp = self.limit_stamp(connection, operation, Stamp::default());
         }
-        Ok(Some(Running { started, retry: self.is_patient.then(|| operation.clone()) }))
+        Ok(Some(Running { started, retry: Some(operation.clone()) }))
     }
 
     /// Takes the result of an operation that [`Self::start`] has let through.
@@ -194,7 +220,15 @@ impl InputGuard {
         result: ClientResult,
     ) -> Ending {
         match (result, running.retry) {
-            (Err(RequestError::Expired), Some(write)) => Ending::Late(write),
+            (Err(RequestError::Expired), Some(write)) if self.is_patient => {
+                Ending::Unsent(UnsentWrite::Late(write))
+            }
+            (Err(RequestError::Frozen), Some(write)) => {
+                let since = running.started.at;
+                let duration = connection.instant().since(since);
+                connection.age().on_freeze(since, duration);
+                Ending::Unsent(UnsentWrite::Frozen(write))
+            }
             (result, _) => Ending::Done(self.finish(connection, running.started, result)),
         }
     }
@@ -331,7 +365,7 @@ impl InputGuard {
     }
 
     /// Executes a late write, unless a read shows that it would undo a newer one.
-    pub async fn write_late(
+    async fn write_late(
         &self,
         connection: &impl Connection,
         operation: Operation,

@@ -75,6 +75,8 @@ pub(super) struct CoreLoop {
     alarm: Alarm,
     unsynced: UnsyncedWrites,
     headroom: HeadroomGauge,
+    /// The number of the process's freezes that the core knows of.
+    freezes: u64,
     /// This iteration's write batches.
     batches: Vec<Batch>,
     /// The ticket of the last batch.
@@ -129,6 +131,7 @@ impl CoreLoop {
             alarm: Alarm::new(),
             unsynced: UnsyncedWrites::default(),
             headroom: HeadroomGauge::default(),
+            freezes: 0,
             batches: Vec::new(),
             ticket: Ticket::default(),
             last_query_id: 0,
@@ -260,6 +263,7 @@ impl CoreLoop {
             let Ok(event) = self.receiver.events.try_recv() else { break };
             self.on_event(event);
         }
+        self.check_freezes();
         // Read the clock after this iteration's messages have arrived, so that no deadline is checked against
         // an earlier time.
         let iteration = &mut Iteration {
@@ -277,6 +281,18 @@ impl CoreLoop {
         self.step_timers(iteration);
         self.effects = std::mem::take(&mut iteration.effects);
         self.flush();
+    }
+
+    fn check_freezes(&mut self) {
+        let detector = &self.setup.parts.config.freezes;
+        // Reading the clock detects a freeze that has just ended.
+        detector.now();
+        let count = detector.count();
+        if std::mem::replace(&mut self.freezes, count) != count {
+            // The first input must remain the start.
+            let position = usize::from(matches!(self.pending.front(), Some(Input::Started)));
+            self.pending.insert(position, Input::Thawed);
+        }
     }
 
     fn step_all(&mut self, iteration: &mut Iteration, inputs: &mut VecDeque<Input>) {

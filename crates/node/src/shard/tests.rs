@@ -42,6 +42,7 @@ fn config(me: &Me) -> NodeConfig {
         disk_reserve: DiskReserve::Default,
         slow_threshold: None,
         traces: Traces::default(),
+        freezes: crate::FreezeDetector::default(),
         region: None,
     }
 }

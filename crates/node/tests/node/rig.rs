@@ -62,6 +62,7 @@ pub(crate) fn config(name: &str, data_dir: &Path) -> NodeConfig {
         disk_reserve: DiskReserve::Bytes(0),
         slow_threshold: None,
         traces: stator_node::Traces::default(),
+        freezes: stator_node::FreezeDetector::default(),
         region: None,
     }
 }

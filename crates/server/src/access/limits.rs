@@ -20,7 +20,7 @@ use stator_core::protocol::request::{
 use stator_core::ring::view::View;
 use stator_core::strong::{Change, Condition, Work};
 use stator_core::time::{self, WallTime};
-use stator_db::input::{Connection, Ending, InputAge, InputGuard, Running, Step};
+use stator_db::input::{Connection, Ending, InputAge, InputGuard, Running, Step, UnsentWrite};
 
 use super::GuardedBackend;
 use super::guarded::has_any_permission;
@@ -170,9 +170,9 @@ impl Admission {
         Poll::Ready(self.guard.end(self, running, result))
     }
 
-    /// Executes the write of an [`Ending::Late`].
-    pub(crate) async fn write_late(&self, write: Operation, timeout: Duration) -> ClientResult {
-        self.guard.write_late(self, write, timeout).await
+    /// Executes the write of an [`Ending::Unsent`].
+    pub(crate) async fn repeat(&self, write: UnsentWrite, timeout: Duration) -> ClientResult {
+        self.guard.repeat(self, write, timeout).await
     }
 
     #[inline]

@@ -16,12 +16,12 @@ use futures_util::FutureExt;
 use rustix::io::ioctl_fionread;
 use stator_core::time::Instant;
 use stator_db::input::InputAge;
+use stator_node::FreezeWatcher;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep};
 
 use super::Input;
-use crate::freeze::Watcher;
 
 /// How long the first input after an outage is held back. It allows for a few round trips.
 const HOLD_TIME: Duration = Duration::from_millis(250);
@@ -38,7 +38,7 @@ const HELD_READ_BYTES: usize = 64 * 1024;
 pub(crate) struct TrackedSocket<S = TcpStream> {
     stream: S,
     input: Arc<Input>,
-    watcher: Watcher,
+    watcher: FreezeWatcher,
     read_at: Instant,
     /// The number of outages that can no longer have delayed any input.
     outages: u64,
@@ -51,7 +51,7 @@ impl<S: AsRef<TcpStream>> TrackedSocket<S> {
     pub(crate) fn new(stream: S, input: Input) -> Self {
         Self {
             stream,
-            watcher: Watcher::new(&input.freezes),
+            watcher: FreezeWatcher::new(&input.freezes),
             read_at: input.now(),
             outages: input.freezes.outage_count(),
             hold: None,

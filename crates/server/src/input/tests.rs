@@ -1,7 +1,4 @@
-use stator_core::protocol::request::RequestError;
-
 use super::*;
-use crate::input::Input;
 
 fn new_input(freezes: &FreezeDetector) -> Input {
     let input = Input::since_start(freezes);
@@ -22,12 +19,4 @@ fn longest_freeze_since_arrival_applies() {
     };
     assert_eq!(arrivals.map(min_timeout), [9, 9, 3, 3, 3].map(Some));
     assert_eq!(min_timeout(new_input(&freezes)), Some(0));
-}
-
-#[test]
-fn write_detects_freeze_before_detector_thread() {
-    let heartbeat_ms = Some((now_ms() - 3000).into());
-    let freezes = FreezeDetector(Arc::new(Shared { heartbeat_ms, ..Shared::default() }));
-    let result = Input::since_start(&freezes).check(Duration::from_secs(2));
-    assert_eq!(result, Err(RequestError::Expired));
 }

@@ -10,8 +10,8 @@ use futures_util::future::BoxFuture;
 use stator_core::access::{Denied, Permission};
 use stator_core::admission::Class;
 use stator_core::object::ObjectKey;
-use stator_core::protocol::request::{self, ClientResult, Operation};
-use stator_db::input::Ending;
+use stator_core::protocol::request::{self, ClientResult};
+use stator_db::input::{Ending, UnsentWrite};
 use stator_db::{Db, Meter, Resources};
 use stator_redis::{
     Access, AtomicStep, Client, Command, CommandResult, Failure, Host, Reply, Script,
@@ -81,7 +81,7 @@ impl<'a> SimpleCommand<'a> {
                 SimpleReply::Done(result) => Started::Done(result.into()),
                 SimpleReply::Continue(response) => Started::Future(self.run_handler(response)),
             },
-            Ending::Late(write) => Started::Future(self.write_late(write)),
+            Ending::Unsent(write) => Started::Future(self.repeat(write)),
         }
     }
 
@@ -92,11 +92,11 @@ impl<'a> SimpleCommand<'a> {
     }
 
     #[cold]
-    fn write_late(self: Box<Self>, write: Operation) -> InFlight {
+    fn repeat(self: Box<Self>, write: UnsentWrite) -> InFlight {
         let Self { executor, call, admission, .. } = *self;
         let executor = Arc::clone(executor);
         Box::pin(async move {
-            let result = admission.write_late(write, executor.api.config.request_timeout).await;
+            let result = admission.repeat(write, executor.api.config.request_timeout).await;
             executor.write_reply(&call, result)
         })
     }

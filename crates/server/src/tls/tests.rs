@@ -1,12 +1,12 @@
 use std::fs;
 
 use rcgen::{CertificateParams, KeyPair};
+use stator_node::FreezeDetector;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 
 use super::*;
-use crate::freeze::FreezeDetector;
 use crate::input::Input;
 
 const TIMEOUT: Duration = Duration::from_mins(1);

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use stator_core::protocol::request::{Operation, RequestError};
-use stator_server::{ConnectionLimits, FreezeDetector, HttpConfig};
+use stator_node::FreezeDetector;
+use stator_server::{ConnectionLimits, HttpConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 

@@ -68,6 +68,7 @@ fn config(data: &TempDir) -> NodeConfig {
         disk_reserve: DiskReserve::Bytes(0),
         slow_threshold: None,
         traces: stator_node::Traces::default(),
+        freezes: stator_node::FreezeDetector::default(),
         region: None,
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use stator_core::protocol::effect::{DiskLevel, Input};
+use stator_core::time::MIN_FREEZE;
 
 use super::World;
 use crate::disk::CrashPoint;
@@ -200,6 +201,12 @@ impl World {
         let until = self.now.after(duration);
         self.nodes[node].paused_until = Some(until);
         self.queue.push(until, Event::Recover(node));
+        if duration >= MIN_FREEZE {
+            let process = self.nodes[node].process();
+            for shard in 0..self.layout.shards[node] {
+                self.queue.push(until, Event::step(process, shard, Input::Thawed));
+            }
+        }
         for peer in (0..self.nodes.len()).filter(|&peer| peer != node).collect::<Vec<_>>() {
             self.schedule_link_checks(peer, node, Duration::ZERO);
         }

@@ -16,11 +16,13 @@ use crate::ring::view::View;
 use crate::shard::partition_of;
 use crate::step::StepContext;
 use crate::strong::{Change, Work, Write};
+use crate::time::Instant;
 
 /// A request that was forwarded to another proposer.
 #[derive(Clone, Debug)]
 pub(super) struct ForwardedRequest {
     pub(super) to: NodeId,
+    sent_at: Instant,
     work: Work,
     attempts: Attempts,
 }
@@ -113,7 +115,8 @@ impl StrongKeys {
             };
             slow
         };
-        let executor = Executor::Forwarded(Box::new(ForwardedRequest { to, work, attempts }));
+        let forwarded = ForwardedRequest { to, sent_at: now, work, attempts };
+        let executor = Executor::Forwarded(Box::new(forwarded));
         self.requests.insert(info.id, PendingRequest { call, executor });
     }
 
@@ -201,6 +204,25 @@ impl StrongKeys {
         self.forwarded(id).is_some_and(|(_, forwarded)| matches!(forwarded.work, Work::Write(_)))
     }
 
+    /// Handles a proposer that has got a request too late. Only the API knows whether the client of a write has waited
+    /// through a freeze.
+    fn on_expired(
+        &mut self,
+        id: RequestId,
+        from: NodeId,
+        sent_at: Instant,
+        host: &mut Host<'_, '_>,
+    ) {
+        let cx = host.cx();
+        cx.peers.probes.demote(from);
+        let was_frozen = cx.peers.probes.may_have_frozen(from, cx.now.instant.since(sent_at));
+        if was_frozen && self.is_forwarded_write(id) {
+            self.finish(id, Err(RequestError::Frozen), host);
+        } else {
+            self.reroute(id, from, host);
+        }
+    }
+
     /// Handles the response to a forwarded request. Errors from previously tried nodes are ignored.
     pub(super) fn on_forward_response(
         &mut self,
@@ -220,8 +242,8 @@ impl StrongKeys {
         }
         match result {
             Err(RequestError::Expired) => {
-                host.cx().peers.probes.demote(from);
-                self.reroute(id, from, host);
+                let sent_at = forwarded.sent_at;
+                self.on_expired(id, from, sent_at, host);
             }
             Err(
                 RequestError::NotMember

@@ -192,6 +192,11 @@ impl Stream {
         self.stream.tracked().is_closed_by_client()
     }
 
+    /// Records that the client has closed the connection while it was waiting for a reply.
+    pub(super) fn on_close(&self) {
+        self.stream.input().age().on_close();
+    }
+
     /// Whether input or EOF may be waiting. If not, the task is woken when it arrives.
     pub(super) fn poll_readable(&mut self, context: &mut Context<'_>) -> bool {
         self.stream.tcp().poll_read_ready(context).is_ready()

@@ -91,6 +91,39 @@ fn writes_of_a_closed_connection_are_refused_after_any_freeze() {
     });
 }
 
+/// The client's node isn't a replica, so the write waits in the socket of the primary that is to mint it.
+#[test]
+fn forwarded_write_is_refused_after_a_freeze_if_its_client_has_closed() {
+    for (database, old, new, read) in [
+        (0, "SET a old", "SET a new", "GET a"),
+        (0, "HSET a f old", "HSET a f new", "HGET a f"),
+        (STRONG, "SET a old", "SET a new", "GET a"),
+    ] {
+        run_drill(5, 1, |drill| {
+            let nodes = drill.nodes_for(&key("redis.0", "a"));
+            for is_closed in [true, false] {
+                for &primary in &nodes[..3] {
+                    drill.world.pause_for(primary, Duration::from_millis(900));
+                }
+                let first = Pipeline { is_closed, ..pipeline(database, &[old]) };
+                let progress = drill.world.send_pipeline(nodes[4], first);
+                drill.advance(Duration::from_millis(400));
+                let later = drill.run_pipeline(nodes[3], pipeline(database, &[new]));
+                drill.wait(30);
+                let reply = text(progress.results.take().remove(0));
+                let is_success = |reply: &str| ["OK", "0", "1"].contains(&reply);
+                assert!(is_success(&later[0]), "{new}: {later:?}");
+                if is_closed {
+                    assert_eq!(reply, "refused", "{old}");
+                    assert_eq!(drill.run_pipeline(nodes[0], pipeline(database, &[read])), ["new"]);
+                } else {
+                    assert!(is_success(&reply), "{old}: {reply}");
+                }
+            }
+        });
+    }
+}
+
 /// The newer write has a lower stamp than this node's clock has shown before.
 #[test]
 fn late_write_is_refused_after_the_clock_was_set_back() {

@@ -47,7 +47,7 @@ pub(super) async fn forms(api: &ApiState, key: &ObjectKey) -> Result<Markup, Pro
             }
             p class="quiet" {
                 "Read from " (replicas.primaries) " primaries and " (replicas.fallbacks) " fallbacks. A change is \
-                 refused if somebody else has changed the same value or member since then."
+                 refused if somebody else has changed the same value or member meanwhile."
             }
         }
     })

@@ -1,8 +1,8 @@
+use stator_node::FreezeDetector;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 use crate::backend::DEFAULT_TIMEOUT;
-use crate::freeze::FreezeDetector;
 use crate::input::{Input, TrackedSocket};
 use crate::memory::Memory;
 
