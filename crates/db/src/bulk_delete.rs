@@ -21,6 +21,14 @@ impl BulkDelete {
         Self { started_at: db.node.instant() }
     }
 
+    /// Call this before each page of the listing. The listing lacks the keys that only a removed node has, so that
+    /// node must not bring them back (rule 33).
+    pub async fn begin_page(self, db: &Db<'_>) {
+        if db.node.view().must_record_restore() {
+            db.node.record_bulk_change().await;
+        }
+    }
+
     /// Deletes a listed key unless it is newer than the deletion, and returns whether it did.
     pub async fn delete(self, db: &Db<'_>, entry: ListEntry) -> Result<bool, Error> {
         if self.spares(db, &entry).await? {

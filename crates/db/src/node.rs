@@ -34,6 +34,12 @@ pub trait Node: Sync {
     /// Asks the cluster to allow typed objects, which requires that all members support them.
     fn enable_types(&self, timeout: Duration) -> BoxFuture<'_, AdminResult>;
 
+    /// Records that the nodes which were removed so far must not hand over their objects. A node that only wraps
+    /// another for one update has nothing to record.
+    fn record_bulk_change(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
+
     /// Locks the key against other clients of this node, or returns `None` after `timeout`. The lock is only
     /// an optimisation that avoids retries.
     fn lock(&self, key: &ObjectKey, timeout: Duration) -> BoxFuture<'_, Option<KeyLock>>;

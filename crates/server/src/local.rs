@@ -79,6 +79,15 @@ impl Node for LocalNode {
         }
     }
 
+    fn record_bulk_change(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            if let Some(client) = self.client() {
+                // This fails only for a client or a node that can't delete anything either.
+                _ = client.record_bulk_change().await;
+            }
+        })
+    }
+
     fn lock(&self, key: &ObjectKey, timeout: Duration) -> BoxFuture<'_, Option<KeyLock>> {
         tokio::time::timeout(timeout, self.backend().lock(key.clone())).map(Result::ok).boxed()
     }

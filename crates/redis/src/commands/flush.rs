@@ -72,6 +72,7 @@ async fn flush_database(
         let bucket = database::bucket(database);
         let mut scan = Scan::new(ring, bucket, None);
         while !scan.is_done() {
+            deletion.begin_page(call.db).await;
             let (page, now) = (scan.next_page(call.db, PAGE_SIZE).await?, call.now());
             let (entries, skipped): (Vec<_>, Vec<_>) =
                 page.entries.into_iter().partition(|entry| is_live(entry, now));

@@ -177,8 +177,6 @@ impl Executor {
         Box::pin(async move {
             if command.access == Access::Clears {
                 admission.start_bulk_delete();
-                // This fails only for a client or a node that can't delete anything either.
-                _ = Box::pin(admission.client().record_bulk_change()).await;
             }
             let host = &*meter.resources().executor;
             let node = LocalNode::Request(admission);

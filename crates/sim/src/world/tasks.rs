@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
-use stator_core::membership::admin::{AdminResponse, AdminResult};
+use stator_core::membership::admin::{AdminRequest, AdminResponse, AdminResult};
 use stator_core::object::ObjectKey;
 use stator_core::protocol::effect::Input;
 use stator_core::protocol::request::{ClientRequest, ClientRequestId, ClientResult, Operation};
@@ -33,6 +33,8 @@ pub(super) const FIRST_REQUEST_ID: u64 = 3 << 61;
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 /// How long past the timeout a client waits for a response.
 const RESPONSE_GRACE: Duration = Duration::from_millis(500);
+/// How long a task allows its node to save a fact.
+const SAVE_TIME: Duration = Duration::from_millis(100);
 const MAX_VALUE_BYTES: usize = 8 << 20;
 
 /// The callback that runs when a task ends.
@@ -84,6 +86,8 @@ struct Mailbox {
     now: Now,
     view: Arc<View>,
     slots: Vec<Slot>,
+    /// For the node's membership machine, until the world takes them.
+    admin_requests: Vec<AdminRequest>,
 }
 
 #[derive(Default)]
@@ -167,6 +171,11 @@ impl Node for SimulatedNode {
 
     fn enable_types(&self, _timeout: Duration) -> BoxFuture<'_, AdminResult> {
         ready(Ok(AdminResponse::TypesEnabled)).boxed()
+    }
+
+    fn record_bulk_change(&self) -> BoxFuture<'_, ()> {
+        self.mailbox().admin_requests.push(AdminRequest::RecordRestore);
+        self.sleep(SAVE_TIME)
     }
 
     /// Takes no lock, so that clients on the same node conflict just like clients on different nodes.
@@ -254,7 +263,12 @@ impl World {
         let process = self.nodes[node].process();
         let (now, view) = self.time_and_view(process);
         let node = SimulatedNode {
-            mailbox: Arc::new(Mutex::new(Mailbox { now, view, slots: Vec::new() })),
+            mailbox: Arc::new(Mutex::new(Mailbox {
+                now,
+                view,
+                slots: Vec::new(),
+                admin_requests: Vec::new(),
+            })),
             age: Arc::new(Mutex::new(InputAge::new(now.instant))),
             guard: None,
         };
@@ -282,6 +296,12 @@ impl World {
             task.future.as_mut().poll(&mut Context::from_waker(Waker::noop()))
         {
             return completion(self);
+        }
+        let admin_requests = std::mem::take(&mut task.node.mailbox().admin_requests);
+        for request in admin_requests {
+            if self.is_current(task.process) {
+                self.send_admin_request(task.process.node, request);
+            }
         }
         for (slot_index, slot) in task.node.mailbox().slots.iter_mut().enumerate() {
             let Some((operation, mut duration)) = slot.request.take() else { continue };

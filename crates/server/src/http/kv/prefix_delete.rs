@@ -102,9 +102,8 @@ impl PrefixDelete {
             self.scan.rewind(self.last_key.clone());
         }
         if self.keys.is_empty() {
-            // This fails only for a client or a node that can't delete anything either.
-            _ = self.api.backend.record_bulk_change().await;
             let db = self.api.db(self.options);
+            self.deletion.begin_page(&db).await;
             let page = self.scan.next_page(&db, Throttle::PAGE_SIZE).await?;
             self.listed_at = Instant::now();
             let (entries, skipped): (Vec<_>, Vec<_>) = page.into_iter().partition(is_live);

@@ -7,6 +7,7 @@ use stator_core::ring::StagedChange;
 use stator_db::Expiry;
 use stator_tool::rescue::handover::{self, Obstacle, Outcome};
 
+use super::old_input::pipeline;
 use super::rescue::write_alone;
 use super::restores::{back_up, start_restore_at};
 use super::tools::finish;
@@ -135,6 +136,16 @@ fn nothing_is_handed_over_after_a_restore() {
         let remains = remove(drill, removed, member);
         let restore = start_restore_at(drill, member, &saved);
         assert_eq!(finish(drill, &restore), 0);
+        assert_withheld(drill, remains, member, Obstacle::NewHistory);
+    });
+}
+
+#[test]
+fn nothing_is_handed_over_after_a_flush() {
+    run_drill(4, 1, |drill| {
+        let [removed, member] = write_beyond_a_cut(drill);
+        let remains = remove(drill, removed, member);
+        assert_eq!(drill.run_pipeline(member, pipeline(0, &["FLUSHDB"])), ["OK"]);
         assert_withheld(drill, remains, member, Obstacle::NewHistory);
     });
 }
