@@ -231,7 +231,8 @@ async fn stalled_reader_does_not_block_other_reads() {
     assert!(replies(&mut slow, 50).await.iter().all(|reply| reply == "nil"));
     slow.send(&b"GET large\r\n".repeat(32)).await;
     node.gate.wait_for_in_flight(16).await;
-    node.gate.release(32);
+    // A read that finds no memory for its value is repeated, and any of the 32 may be the last to ask.
+    node.gate.release(1000);
     slow.stream.readable().await.expect("the first reply is in flight");
     assert_eq!(api.connect().await.call("GET small").await, "nil");
 }
