@@ -188,16 +188,19 @@ impl OfflineRows {
         RingVersion(self.ring.version.0 - u64::from(is_removed))
     }
 
-    /// Whether none of the members with these ids has stored the object as its primary. After a change of the ring,
-    /// either ring may have had the only copies.
-    pub fn is_orphaned(&self, key: &ObjectKey, members: &[&str]) -> bool {
-        let is_member = |node: NodeId| members.contains(&node.to_string().as_str());
-        let has_lost_all = |ring: &Ring| {
+    /// Whether the members with these ids may have had no copy of the object, without knowing it. After a change of the
+    /// ring, either ring may have had the only copies.
+    pub fn may_be_orphaned(&self, key: &ObjectKey, members: &[&str]) -> bool {
+        let is_member = |node: &NodeId| members.contains(&node.to_string().as_str());
+        let has_too_few = |ring: &Ring| {
             let fact = self.buckets.get(key.bucket());
             let n = fact.map_or(ring.replicas, |fact| fact.properties(ring).fixed.n);
-            !ring.all_primaries(ring.partition_of(key.token()), n).any(is_member)
+            // The last primary may have lost its store. The cluster notices that only if no other owner refills it.
+            let needed = if n < ring.replicas { 2 } else { 1 };
+            let primaries = ring.all_primaries(ring.partition_of(key.token()), n);
+            primaries.filter(is_member).count() < needed
         };
-        has_lost_all(&self.ring) || self.previous_ring.as_deref().is_some_and(has_lost_all)
+        has_too_few(&self.ring) || self.previous_ring.as_deref().is_some_and(has_too_few)
     }
 
     /// Whether the node has found damage or lost a partition, and not made up for it.

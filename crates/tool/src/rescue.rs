@@ -66,7 +66,7 @@ enum Mode {
     /// An operator who accepts that deleted data may return.
     WithDoubtful,
     /// The removed node itself, which was last a member of this ring. It changes no strong key, and sends no object
-    /// whose primaries were all given up: a client's delete has found nothing then, and left no trace.
+    /// of which the cluster may have had no copy: a client's delete has found nothing then, and left no trace.
     Handover(RingVersion),
 }
 
@@ -239,7 +239,7 @@ async fn send_rows(
         let is_withheld = |OfflineObject { key, state, head, .. }: &OfflineObject| {
             matches!(rescue.mode, Mode::Handover(_))
                 && state.as_ref().is_ok_and(|state| has_value(key, state, head.as_ref()))
-                && node_data.is_orphaned(key, &member_ids)
+                && node_data.may_be_orphaned(key, &member_ids)
         };
         let mut results = stream::iter(batch)
             .map(async |object| match &raise_result {

@@ -58,7 +58,7 @@ pub fn accept_loss(path: &Path) -> Result<AcceptedLoss, StartError> {
     let identity = Identity::peek(&data_dir.identity())?;
     let Some(ownership) = ownership(&identity).filter(Ownership::has_sole_partition) else {
         return Err(StartError::Config(format!(
-            "the node of {} has no data that other replicas lack: start it, and they refill what it has lost",
+            "the node of {} shares all its partitions with others: start it, and they refill it, except for buckets with n=1",
             path.display()
         )));
     };

@@ -7,6 +7,7 @@ use stator_core::ring::StagedChange;
 use stator_db::Expiry;
 use stator_tool::rescue::handover::{self, Obstacle, Outcome};
 
+use super::last_copy::wipe;
 use super::old_input::pipeline;
 use super::rescue::write_alone;
 use super::restores::{back_up, start_restore_at};
@@ -40,6 +41,18 @@ fn remove(drill: &mut Drill, node: usize, via: usize) -> Remains {
     drill.commit(via, Some(node), StagedChange::RemoveDead);
     drill.wait(40);
     remains
+}
+
+fn create_bucket(drill: &mut Drill, key: &ObjectKey, n: u8) {
+    let create = AdminRequest::SetBucket {
+        bucket: key.bucket().clone(),
+        n: Some(n),
+        conflicts: None,
+        mutable: MutableProperties::default(),
+        changed: Vec::new(),
+    };
+    drill.world.send_admin_request(0, create);
+    drill.wait(5);
 }
 
 fn hand_over(drill: &mut Drill, remains: Remains, via: usize) -> Outcome {
@@ -102,14 +115,7 @@ fn handover_revives_nothing_whose_replicas_were_all_given_up() {
             if is_ring_small {
                 drill.commit(0, None, StagedChange::Replicas(1));
             } else {
-                let create = AdminRequest::SetBucket {
-                    bucket: single.bucket().clone(),
-                    n: Some(1),
-                    conflicts: None,
-                    mutable: MutableProperties::default(),
-                    changed: Vec::new(),
-                };
-                drill.world.send_admin_request(0, create);
+                create_bucket(drill, &single, 1);
             }
             drill.wait(30);
             let nodes = drill.nodes_for(&single);
@@ -125,6 +131,27 @@ fn handover_revives_nothing_whose_replicas_were_all_given_up() {
             );
         });
     }
+}
+
+#[test]
+fn handover_revives_nothing_whose_other_replica_has_lost_its_store() {
+    run_drill(4, 1, |drill| {
+        let pair = key("pair", "cart");
+        create_bucket(drill, &pair, 2);
+        let nodes = drill.nodes_for(&pair);
+        drill.set(nodes[0], &pair, "apple", Expiry::Never);
+        drill.wait(1);
+        let remains = stop(drill, nodes[0]);
+        wipe(drill, &nodes[1..2]);
+        drill.start(&nodes[1..2]);
+        drill.wait(10);
+        drill.commit(nodes[2], Some(nodes[0]), StagedChange::RemoveDead);
+        drill.wait(60);
+        let doomed = pair.clone();
+        drill.call(nodes[1], async |db| db.remove(doomed).await).expect("the delete succeeds");
+        assert!(hand_over(drill, remains, nodes[1]).leftovers().is_some());
+        assert_eq!(drill.get(nodes[1], &pair).as_deref(), Ok(""));
+    });
 }
 
 #[test]
