@@ -40,7 +40,12 @@ impl BulkDelete {
                 .await
                 .map(|_| true);
         }
-        let delete = Operation::Delete { key: entry.key, quorum: db.quorum, is_bulk: true };
+        let delete = Operation::Delete {
+            key: entry.key,
+            quorum: db.quorum,
+            is_bulk: true,
+            reports_stall: false,
+        };
         db.write_row(delete).await.map(|_| true)
     }
 

@@ -7,7 +7,7 @@
 //! | the write has waited | it |
 //! | --- | --- |
 //! | behind a request that timed out, or through a freeze longer than its timeout | is refused |
-//! | through any freeze, of this node or of the one that mints it, and its client has closed the connection | is refused |
+//! | through any freeze, or as long for a replica, and its client has closed the connection | is refused |
 //! | for longer than the request timeout, without a reply to its client | is *late*, and yields to newer values. If the clocks can't tell, it is refused |
 //! | less | runs |
 //!

@@ -175,7 +175,13 @@ impl Db<'_> {
         if context.is_some() {
             return self.put_row(key, context, NewValue::Tombstone, Precedence::Newest).await;
         }
-        self.write_row(Operation::Delete { key, quorum: self.quorum, is_bulk: false }).await
+        self.write_row(Operation::Delete {
+            key,
+            quorum: self.quorum,
+            is_bulk: false,
+            reports_stall: false,
+        })
+        .await
     }
 
     /// Changes an object in any bucket.

@@ -121,7 +121,7 @@ const fn request_kind(error: &RequestError, effect: Effect) -> ProblemKind {
             kind(503, "moving", "The partition is about to change owners")
         }
         RequestError::NotMember => kind(503, "not-member", "Not a member of a cluster"),
-        RequestError::Expired | RequestError::Frozen => {
+        RequestError::Expired | RequestError::Stalled => {
             kind(503, "expired", "The deadline passed before the request started")
         }
         RequestError::Indeterminate { .. } => {

@@ -247,7 +247,7 @@ impl Forward {
             Err(RequestError::Expired) => {
                 cx.peers.probes.demote(from);
                 if cx.peers.probes.may_have_frozen(from, now.instant.since(self.sent_at)) {
-                    return self.finish(Err(RequestError::Frozen), cx);
+                    return self.finish(Err(RequestError::Stalled), cx);
                 }
                 ForwardProgress::Postponed(RequestError::Expired)
             }

@@ -108,6 +108,7 @@ pub struct DeleteRequest {
     /// The quorums of the read and of the write.
     pub quorum: QuorumSettings,
     pub is_bulk: bool,
+    pub reports_stall: bool,
 }
 
 /// The status of a request after an event.
@@ -203,8 +204,8 @@ fn postpone_get(get: &Get, origin: &GetOrigin, error: RequestError) -> Step {
         GetOrigin::Client { client, with_context } => {
             (client, Operation::Get { key, quorum, with_context, members })
         }
-        GetOrigin::Delete(DeleteRequest { client, is_bulk, .. }) => {
-            (client, Operation::Delete { key, quorum, is_bulk })
+        GetOrigin::Delete(DeleteRequest { client, is_bulk, reports_stall, .. }) => {
+            (client, Operation::Delete { key, quorum, is_bulk, reports_stall })
         }
         GetOrigin::Write(ref reader) => {
             let failure = ReadFailure { error, is_transient: true };

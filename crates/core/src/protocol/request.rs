@@ -67,6 +67,8 @@ pub enum Operation {
         quorum: QuorumSettings,
         /// Set for a flush or a deletion by prefix, which deletes even a small collection with one row: a floor.
         is_bulk: bool,
+        /// Whether a slow read ends the delete with [`RequestError::Stalled`], for a caller that watches its client.
+        reports_stall: bool,
     },
     /// List a bucket's keys in one partition, in token order.
     List(Box<ListRequest>),
@@ -615,9 +617,9 @@ pub enum RequestError {
     /// The deadline passed before anything was sent, or the client may have given up on the write.
     #[error("the request waited too long to be started, so it has done nothing: send it again")]
     Expired,
-    /// The write has waited at a frozen replica, which then refused it. It may be sent again if its client is still there.
-    #[error("the write waited at a node that was frozen, so it has done nothing: send it again")]
-    Frozen,
+    /// The write has waited at a frozen replica, or for a slow read. It may be sent again if its client is still there.
+    #[error("the write waited too long for a replica, so it has done nothing: send it again")]
+    Stalled,
     /// The write was sent, but too few acknowledgements arrived in time. It may still take effect.
     #[error("{acked} of {needed} acknowledgements came in time: the write may appear later")]
     Indeterminate {

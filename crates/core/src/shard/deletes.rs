@@ -28,7 +28,7 @@ use crate::protocol::snapshot::MemberQuery;
 use crate::quorum::{Level, QuorumMode, QuorumSettings};
 use crate::ring::RingVersion;
 use crate::step::Env;
-use crate::time::Deadline;
+use crate::time::{Deadline, MIN_FREEZE};
 use crate::types::{Change, Head, RemovalPlan, TypeError, deleted_runs};
 
 /// Whether a put is a delete whose context lists the members of a collection.
@@ -52,10 +52,15 @@ impl Shard {
     pub(super) fn on_head_for_delete(
         &mut self,
         info: RequestInfo,
-        DeleteRequest { client, key, quorum, is_bulk }: DeleteRequest,
+        DeleteRequest { client, key, quorum, is_bulk, reports_stall }: DeleteRequest,
         read: GetResponse,
         env: &mut Env<'_>,
     ) {
+        // The read may have seen what the client wrote after giving up (rule 2).
+        if reports_stall && env.now.instant.since(info.started_at) >= MIN_FREEZE {
+            let cx = &mut self.shared.context(env);
+            return PutOrigin::Client(client).reply(Err(RequestError::Stalled), cx);
+        }
         let head = Head::from_state(&read.state);
         // A plain tombstone from a stale replica would erase the totals that earlier deletes recorded.
         let is_typed = head.value.is_some() || deleted_runs(&read.state).next().is_some();
@@ -151,7 +156,12 @@ impl Shard {
                 let ExactDelete { info, client, context, fallback: put, .. } = *delete;
                 let operation = match context {
                     Some(_) => Operation::Put(Box::new(put)),
-                    None => Operation::Delete { key: put.key, quorum: put.quorum, is_bulk: false },
+                    None => Operation::Delete {
+                        key: put.key,
+                        quorum: put.quorum,
+                        is_bulk: false,
+                        reports_stall: false,
+                    },
                 };
                 let request = PostponedRequest::Read(client, operation);
                 let ring = RingVersion::NONE;

@@ -116,8 +116,8 @@ impl Shard {
             Operation::Put(put) => self.start_machine(info.id, env, |ring, cx| {
                 start_put(info, PutOrigin::Client(client), *put, ring, cx)
             }),
-            Operation::Delete { key, quorum, is_bulk } => {
-                let delete = DeleteRequest { client, key, quorum, is_bulk };
+            Operation::Delete { key, quorum, is_bulk, reports_stall } => {
+                let delete = DeleteRequest { client, key, quorum, is_bulk, reports_stall };
                 self.start_machine(info.id, env, |ring, cx| start_delete(info, delete, ring, cx))
             }
             Operation::List(body) => self

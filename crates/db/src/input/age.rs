@@ -99,21 +99,21 @@ impl InputAge {
         self.silenced_bytes = None;
     }
 
-    /// Records that the process stood still, or a replica that a write was waiting for.
+    /// Records that the process stood still.
     pub fn on_freeze(&mut self, started_at: Instant, duration: Duration) {
         self.on_delay(started_at);
         for delay in self.delays() {
             delay.longest_freeze = delay.longest_freeze.max(duration);
         }
-        if self.is_closed {
-            self.on_close();
-        }
     }
 
     /// Records that the client has closed the connection while it was waiting for a reply.
-    pub fn on_close(&mut self) {
+    pub const fn on_close(&mut self) {
         self.is_closed = true;
-        self.check_close(|| true);
+    }
+
+    pub(super) const fn is_closed(&self) -> bool {
+        self.is_closed
     }
 
     /// Records that a request has timed out. Returns when the first one before the running requests did.

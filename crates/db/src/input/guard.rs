@@ -18,7 +18,7 @@ use stator_core::protocol::snapshot::MemberQuery;
 use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
 use stator_core::ring::view::View;
 use stator_core::strong::{Condition, Refusal, Work};
-use stator_core::time::{Instant, MAX_CLOCK_SKEW, Now, Stamp, WallTime};
+use stator_core::time::{Instant, MAX_CLOCK_SKEW, MIN_FREEZE, Now, Stamp, WallTime};
 use stator_core::token::Token;
 use stator_core::types::{Change, Edit, Head};
 
@@ -103,8 +103,8 @@ pub enum Ending {
 pub enum UnsentWrite {
     /// Its turn didn't come within the timeout.
     Late(Operation),
-    /// The replica that was to mint it was frozen.
-    Frozen(Operation),
+    /// It has waited for a replica.
+    Stalled(Operation),
 }
 
 /// The facts about an operation that are needed after it has ended.
@@ -165,7 +165,7 @@ impl InputGuard {
             let result = connection.send(Step::Request, operation, timeout).await;
             match self.end(connection, running, result) {
                 Ending::Done(result) => return result,
-                Ending::Unsent(UnsentWrite::Frozen(write)) => operation = write,
+                Ending::Unsent(UnsentWrite::Stalled(write)) => operation = write,
                 Ending::Unsent(UnsentWrite::Late(write)) => {
                     operation = write;
                     break;
@@ -184,7 +184,7 @@ impl InputGuard {
     ) -> ClientResult {
         match write {
             UnsentWrite::Late(write) => self.write_late(connection, write, timeout).await,
-            UnsentWrite::Frozen(write) => self.execute(connection, write, timeout).await,
+            UnsentWrite::Stalled(write) => self.execute(connection, write, timeout).await,
         }
     }
 
@@ -208,6 +208,10 @@ impl InputGuard {
             }
             started.max_stamp = self.limit_stamp(connection, operation, Stamp::default());
         }
+        // A second attempt has waited already, so that a delete succeeds even if all reads are slow.
+        if let Operation::Delete { is_bulk: false, reports_stall, .. } = operation {
+            *reports_stall = waited < MIN_FREEZE;
+        }
         Ok(Some(Running { started, retry: Some(operation.clone()) }))
     }
 
@@ -223,11 +227,9 @@ impl InputGuard {
             (Err(RequestError::Expired), Some(write)) if self.is_patient => {
                 Ending::Unsent(UnsentWrite::Late(write))
             }
-            (Err(RequestError::Frozen), Some(write)) => {
-                let since = running.started.at;
-                let duration = connection.instant().since(since);
-                connection.age().on_freeze(since, duration);
-                Ending::Unsent(UnsentWrite::Frozen(write))
+            (Err(RequestError::Stalled), Some(write)) => {
+                record_stall(connection, running.started);
+                Ending::Unsent(UnsentWrite::Stalled(write))
             }
             (result, _) => Ending::Done(self.finish(connection, running.started, result)),
         }
@@ -265,7 +267,7 @@ impl InputGuard {
                 && *self.unread_object.lock() == Some(put.key.token().member_range().0))
     }
 
-    /// Records an operation's timeout, or the stamp of its write.
+    /// Records an operation's stall or timeout, or the stamp of its write.
     #[inline]
     fn finish(
         &self,
@@ -273,6 +275,7 @@ impl InputGuard {
         started: Started,
         result: ClientResult,
     ) -> ClientResult {
+        record_stall(connection, started);
         match &result {
             Ok(response) if started.is_write => {
                 self.record_write(connection, started, response, &[]);
@@ -368,11 +371,14 @@ impl InputGuard {
     async fn write_late(
         &self,
         connection: &impl Connection,
-        operation: Operation,
+        mut operation: Operation,
         timeout: Duration,
     ) -> ClientResult {
         let started = Started::new(connection.instant(), &operation, timeout);
         self.admit(connection, &operation, started)?;
+        if let Operation::Delete { reports_stall, .. } = &mut operation {
+            *reports_stall = false;
+        }
         let (key, quorum) = match &operation {
             Operation::Put(put) if matches!(put.value, NewValue::Command(_)) => {
                 return self.write_late_command(connection, put.clone(), started).await;
@@ -486,6 +492,19 @@ impl InputGuard {
             }
             result => self.finish(connection, started, result),
         }
+    }
+}
+
+/// Treats a slow operation as timed out if its client has closed the connection meanwhile. The client's timeout may be
+/// shorter than the node's.
+#[inline]
+fn record_stall(connection: &impl Connection, started: Started) {
+    if !connection.age().is_closed() {
+        return;
+    }
+    let now = connection.instant();
+    if now.since(started.at) >= MIN_FREEZE {
+        connection.age().on_timeout(now);
     }
 }
 

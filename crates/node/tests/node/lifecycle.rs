@@ -141,7 +141,12 @@ async fn write_to_hung_shard_is_indeterminate() {
             work: Work::Write(write),
             context: None,
         })),
-        Operation::Delete { key: key("cart"), quorum: QuorumSettings::default(), is_bulk: false },
+        Operation::Delete {
+            key: key("cart"),
+            quorum: QuorumSettings::default(),
+            is_bulk: false,
+            reports_stall: false,
+        },
     ] {
         let origin = Origin { user: UserId::default(), class: Class::Continuation };
         let reply = handle.request_from(origin, operation.clone(), Duration::from_millis(1)).await;

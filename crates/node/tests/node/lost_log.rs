@@ -225,6 +225,7 @@ async fn lost_old_segment_affects_only_its_values() {
         key: key("deleted"),
         quorum: QuorumSettings::default(),
         is_bulk: false,
+        reports_stall: false,
     };
     handle.request(delete, TIMEOUT).await.expect("acknowledged");
     assert!(values(&handle, "deleted").await.is_empty());

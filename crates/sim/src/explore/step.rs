@@ -149,7 +149,9 @@ impl Cluster {
         let key = self.config.layout.keys[KEY].clone();
         let operation = match step {
             Step::Get(_) => Operation::Get { key, quorum, with_context: true, members: None },
-            Step::Delete(_) => Operation::Delete { key, quorum, is_bulk: false },
+            Step::Delete(_) => {
+                Operation::Delete { key, quorum, is_bulk: false, reports_stall: false }
+            }
             Step::BlindPut(_) | Step::Overwrite(_) => Operation::Put(Box::new(PutRequest {
                 key,
                 context: saved.as_ref().map(|saved| saved.context.clone()),

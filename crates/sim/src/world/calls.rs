@@ -138,7 +138,10 @@ impl World {
             WriteKind::Value(len) => payload(call, len),
             WriteKind::Tombstone => Content::Tombstone.into(),
             WriteKind::BlindDelete => {
-                return (call, Operation::Delete { key, quorum, is_bulk: false });
+                return (
+                    call,
+                    Operation::Delete { key, quorum, is_bulk: false, reports_stall: false },
+                );
             }
         };
         (

@@ -57,6 +57,7 @@ impl Pipeline {
         if !self.freeze.is_zero() {
             node.sleep(self.freeze).await;
             node.age().on_freeze(arrived_at, self.freeze);
+            node.age().check_close(|| self.is_closed);
         }
         if self.is_closed {
             node.age().on_close();

@@ -78,7 +78,7 @@ impl From<&RequestError> for RequestErrorMessage {
             RequestError::Overloaded | RequestError::ClocksDisagree => ErrorKind::Overloaded(()),
             RequestError::Moving { partition } => ErrorKind::Moving(partition.get()),
             RequestError::NotMember => ErrorKind::NotMember(()),
-            RequestError::Expired | RequestError::Frozen => ErrorKind::Expired(()),
+            RequestError::Expired | RequestError::Stalled => ErrorKind::Expired(()),
             RequestError::Indeterminate { needed, acked } => {
                 ErrorKind::Indeterminate(Shortfall::new(needed, acked))
             }

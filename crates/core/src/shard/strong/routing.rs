@@ -217,7 +217,7 @@ impl StrongKeys {
         cx.peers.probes.demote(from);
         let was_frozen = cx.peers.probes.may_have_frozen(from, cx.now.instant.since(sent_at));
         if was_frozen && self.is_forwarded_write(id) {
-            self.finish(id, Err(RequestError::Frozen), host);
+            self.finish(id, Err(RequestError::Stalled), host);
         } else {
             self.reroute(id, from, host);
         }

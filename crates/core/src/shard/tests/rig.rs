@@ -126,7 +126,12 @@ impl Rig {
                 let quorum = quorum(options);
                 self.submit(
                     node(target),
-                    Operation::Delete { key: object(key), quorum, is_bulk: false },
+                    Operation::Delete {
+                        key: object(key),
+                        quorum,
+                        is_bulk: false,
+                        reports_stall: false,
+                    },
                     options,
                 );
             }

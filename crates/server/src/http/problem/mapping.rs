@@ -144,7 +144,7 @@ fn request_kind(error: &RequestError, intent: Intent) -> Kind {
         RequestError::Overloaded | RequestError::NoMemory => kind::OVERLOADED,
         RequestError::Moving { .. } => kind::MOVING,
         RequestError::NotMember => kind::NOT_MEMBER,
-        RequestError::Expired | RequestError::Frozen => kind::EXPIRED,
+        RequestError::Expired | RequestError::Stalled => kind::EXPIRED,
         RequestError::Indeterminate { .. } => kind::INDETERMINATE,
         // A delete without a context reads first. If that read fails, nothing was written, so avoid a 504,
         // which would imply an unknown outcome.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use stator_db::Expiry;
+use stator_db::input::Connection;
 use stator_redis::{Failure, Reply, database};
 
 use super::{Drill, key, run_drill};
@@ -91,23 +92,28 @@ fn writes_of_a_closed_connection_are_refused_after_any_freeze() {
     });
 }
 
-/// The client's node isn't a replica, so the write waits in the socket of the primary that is to mint it.
+/// The client's node isn't a replica. Its write waits in the socket of the primary that is to mint it, or behind its own
+/// read.
 #[test]
-fn forwarded_write_is_refused_after_a_freeze_if_its_client_has_closed() {
-    for (database, old, new, read) in [
-        (0, "SET a old", "SET a new", "GET a"),
-        (0, "HSET a f old", "HSET a f new", "HGET a f"),
-        (STRONG, "SET a old", "SET a new", "GET a"),
+fn write_is_refused_after_a_freeze_of_its_replicas_if_its_client_has_closed() {
+    for (database, old, new, read, value) in [
+        (0, "SET a old", "SET a new", "GET a", "new"),
+        (0, "DEL a", "SET a new", "GET a", "new"),
+        (0, "HSET a f old", "HSET a f new", "HGET a f", "new"),
+        (0, "SREM a m", "SADD a m", "SISMEMBER a m", "1"),
+        (STRONG, "SET a old", "SET a new", "GET a", "new"),
+        (STRONG, "HSET a f old", "HSET a f new", "HGET a f", "new"),
     ] {
         run_drill(5, 1, |drill| {
             let nodes = drill.nodes_for(&key("redis.0", "a"));
+            drill.run_pipeline(nodes[0], pipeline(database, &[new]));
             for is_closed in [true, false] {
                 for &primary in &nodes[..3] {
-                    drill.world.pause_for(primary, Duration::from_millis(900));
+                    drill.world.pause_for(primary, Duration::from_millis(200));
                 }
                 let first = Pipeline { is_closed, ..pipeline(database, &[old]) };
                 let progress = drill.world.send_pipeline(nodes[4], first);
-                drill.advance(Duration::from_millis(400));
+                drill.advance(Duration::from_millis(120));
                 let later = drill.run_pipeline(nodes[3], pipeline(database, &[new]));
                 drill.wait(30);
                 let reply = text(progress.results.take().remove(0));
@@ -115,13 +121,36 @@ fn forwarded_write_is_refused_after_a_freeze_if_its_client_has_closed() {
                 assert!(is_success(&later[0]), "{new}: {later:?}");
                 if is_closed {
                     assert_eq!(reply, "refused", "{old}");
-                    assert_eq!(drill.run_pipeline(nodes[0], pipeline(database, &[read])), ["new"]);
+                    assert_eq!(drill.run_pipeline(nodes[0], pipeline(database, &[read])), [value]);
                 } else {
                     assert!(is_success(&reply), "{old}: {reply}");
                 }
             }
         });
     }
+}
+
+/// The coordinator reads first, and would delete whatever the client has written by then.
+#[test]
+fn delete_without_a_context_stops_after_a_slow_read_if_its_client_has_closed() {
+    run_drill(3, 1, |drill| {
+        let cart = key("default", "cart");
+        drill.set(0, &cart, "apple", Expiry::Never);
+        for (is_closed, rest) in [(true, "apple"), (false, "")] {
+            for replica in [1, 2] {
+                drill.world.pause_for(replica, Duration::from_millis(200));
+            }
+            let doomed = cart.clone();
+            let result = drill.call_node(0, async move |node| {
+                if is_closed {
+                    node.age().on_close();
+                }
+                node.for_request().db().delete(doomed, None).await
+            });
+            assert_eq!(result.is_err(), is_closed);
+            assert_eq!(drill.get(0, &cart).as_deref(), Ok(rest));
+        }
+    });
 }
 
 /// The newer write has a lower stamp than this node's clock has shown before.
