@@ -21,6 +21,11 @@ pub(super) fn run(data: &Path) -> CommandResult {
             aside.display()
         ))?;
     }
+    if loss.quarantine_path.is_some() && loss.has_sole_bucket {
+        line(
+            "Other replicas refill the damaged partitions, but can't bring back this node's objects of buckets with n=1 there.",
+        )?;
+    }
     if loss.was_missing {
         line(
             "The store was missing, so the node has an empty one now. All objects that only it had are lost.",

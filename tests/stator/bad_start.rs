@@ -155,6 +155,39 @@ fn only_replica_starts_on_a_missing_or_older_store_only_after_accept_loss() {
 }
 
 #[test]
+fn only_replica_of_a_bucket_starts_on_a_missing_or_older_store_only_after_accept_loss() {
+    let mut cluster = Cluster::with_flags(2, &["--replicas", "2"]);
+    let node = &mut cluster.nodes[1];
+    assert_success(&node.cli(&["bucket", "set", "single", "n=1"]));
+    assert_success(&node.cli(&["put", "carts", "alice", "milk"]));
+    let store = node.data.join("store");
+    let copy = node.data.with_extension("copy");
+    let mut accept_loss = stator(&["accept-loss", "--data"]);
+    accept_loss.arg(&node.data);
+    node.stop();
+    let copied = Command::new("cp").arg("-R").args([&store, &copy]).status();
+    assert!(copied.expect("there is a cp").success());
+    node.start(&[]);
+    node.wait_ready();
+    node.stop();
+    node.lose_store();
+    std::fs::rename(&copy, &store).expect("writable");
+    for (cause, report) in [("is an older copy", "n=1"), ("is missing or empty", "are lost")] {
+        assert_fails(node.command(&[]), 1, cause);
+        let accepted = accept_loss.output().expect("the binary was built");
+        assert_success(&accepted);
+        assert!(String::from_utf8_lossy(&accepted.stdout).contains(report), "{accepted:?}");
+        node.start(&[]);
+        node.wait_ready();
+        wait_until("the other bucket is refilled", || {
+            (node.send(&Request::get("/v1/kv/carts/alice?r=2")).status == 200).then_some(())
+        });
+        node.stop();
+        node.lose_store();
+    }
+}
+
+#[test]
 fn wrong_secret_cannot_join_and_init_is_idempotent() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let secret = |name: &str| {

@@ -68,7 +68,7 @@ pub enum StartError {
     #[error("the store in {path} is damaged: {reason}. No other replica has the lost data, and any object may be missing or outdated. Put the missing files back if you have them; otherwise run `stator accept-loss --data {argument}` to continue with the readable data", path = path.display(), argument = shell_path(path))]
     DataLost { path: PathBuf, reason: String },
     /// The store is missing or outdated, and no other replica can refill it.
-    #[error("the store in {path} {rollback}, and no other replica has its data. Mount its disk or put the right store/ back; otherwise run `stator accept-loss --data {argument}` to continue without the lost writes", path = path.display(), argument = shell_path(path))]
+    #[error("the store in {path} {rollback}, and some of its data has no other replica. Mount its disk or put the right store/ back; otherwise run `stator accept-loss --data {argument}` to continue without the lost writes", path = path.display(), argument = shell_path(path))]
     OnlyStoreLost { path: PathBuf, rollback: Rollback },
     /// The data directory is empty, and the operator specified no cluster.
     #[error("{} is empty and no cluster is given: create a new one with --init, or name members of an existing one with --join", path.display())]

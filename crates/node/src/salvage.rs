@@ -145,9 +145,7 @@ pub(crate) fn salvage(
     let records = readable_records(&*store).map_err(store_error)?;
     let min_damage = if gap.is_some() || records.is_lost { Damage::Keys } else { Damage::None };
     let ownership = ownership(identity);
-    if min_damage == Damage::Keys
-        && !ownership.is_some_and(|ownership| ownership.has_sole_partition())
-    {
+    if min_damage == Damage::Keys && !ownership.is_some_and(|ownership| ownership.has_only_copy()) {
         drop(store);
         let quarantine_path = data_dir.quarantine_store(identity.store_boot)?;
         tracing::error!(
@@ -178,7 +176,7 @@ pub(crate) fn salvage(
         tracing::info!("no damage was found: the store is used as it is");
         return Ok((store, None));
     }
-    if report.count(SalvageAction::AcceptLoss) > 0 && loss == Loss::NotAccepted {
+    if loss == Loss::NotAccepted && needs_acceptance(&report, identity) {
         return Err(data_lost());
     }
     let quarantine_path = if method == Method::InPlace {
@@ -194,6 +192,15 @@ pub(crate) fn salvage(
     };
     log_outcome(&report, &quarantine_path);
     Ok((open_on_disk(&data_dir.store(), settings)?.store, Some(quarantine_path)))
+}
+
+fn needs_acceptance(report: &DamageReport, identity: &Identity) -> bool {
+    ownership(identity).is_some_and(|ownership| {
+        report
+            .damaged
+            .iter()
+            .any(|&(partition, action)| ownership.needs_acceptance(partition, action))
+    })
 }
 
 /// Looks for damage in a store that no scan has made suspect. A start reads only the records that it needs first. An operator
@@ -284,7 +291,7 @@ fn create_salvage_copy(
 pub(crate) fn ownership(identity: &Identity) -> Option<Ownership<'_>> {
     let (_, facts) = identity.cluster.as_ref()?;
     let previous = facts.active_change().map(|(_, previous)| previous.as_ref());
-    Some(Ownership { me: identity.node, ring: identity.ring()?, previous })
+    Some(Ownership { me: identity.node, ring: identity.ring()?, previous, buckets: &facts.buckets })
 }
 
 /// Scans all partitions. Each counts as having at least `min_damage`, even if it is readable.
@@ -538,7 +545,7 @@ fn loss_record(
     for (partition, treatment) in &report.damaged {
         treatment.record(*partition, &rounds, recorded, now, &mut batch);
     }
-    if report.count(SalvageAction::AcceptLoss) > 0 {
+    if needs_acceptance(report, identity) {
         batch.append(owner::renew(store, identity)?);
     }
     Ok(batch)

@@ -5,13 +5,18 @@
 //! | --- | --- | --- |
 //! | values of known keys | refilled | kept; these keys are quarantined |
 //! | unknown keys | refilled | kept, but only once an operator has accepted the loss |
+//!
+//! A refill doesn't bring back a bucket with `n=1`. So its only replica is refilled only once an operator has accepted that.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 use super::readable::mark_partitions_lost;
 use super::{Rounds, StoreKey, delete_snapshot};
+use crate::bucket::BucketFact;
 use crate::identity::NodeId;
-use crate::object::ObjectKey;
+use crate::object::{BucketName, ObjectKey};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::store::{Batch, StoreError};
 use crate::ring::Ring;
@@ -50,6 +55,7 @@ pub struct Ownership<'a> {
     pub ring: &'a Ring,
     /// The previous ring, during a ring change.
     pub previous: Option<&'a Ring>,
+    pub buckets: &'a BTreeMap<BucketName, BucketFact>,
 }
 
 impl Ownership<'_> {
@@ -65,6 +71,32 @@ impl Ownership<'_> {
         self.ring.partitions.all().any(|partition| self.is_sole_owner(partition))
     }
 
+    /// Whether a bucket has so few replicas that no other node is guaranteed to have its keys of this partition.
+    pub fn has_sole_bucket(&self, partition: Partition) -> bool {
+        let is_sole_primary = |ring: &Ring, n| {
+            let is_self_or_dead = |node| node == self.me || self.ring.dead.contains(&node);
+            n < ring.replicas
+                && ring.all_primaries(partition, n).any(|node| node == self.me)
+                && ring.all_primaries(partition, n).all(is_self_or_dead)
+        };
+        let is_sole = |fact: &BucketFact| {
+            self.rings().any(|ring| is_sole_primary(ring, fact.properties(ring).fixed.n))
+        };
+        self.buckets.values().any(is_sole)
+    }
+
+    /// Whether this node may have objects that no other node has.
+    pub fn has_only_copy(&self) -> bool {
+        self.has_sole_partition()
+            || self.ring.partitions.all().any(|partition| self.has_sole_bucket(partition))
+    }
+
+    /// Whether the action loses objects that nobody could name afterwards, so that an operator must accept it.
+    pub fn needs_acceptance(&self, partition: Partition, action: SalvageAction) -> bool {
+        action == SalvageAction::AcceptLoss
+            || action == SalvageAction::Refill && self.has_sole_bucket(partition)
+    }
+
     pub fn action(&self, partition: Partition, damage: Damage) -> SalvageAction {
         match (damage, self.is_sole_owner(partition)) {
             (Damage::None, _) => SalvageAction::Keep,
@@ -77,9 +109,12 @@ impl Ownership<'_> {
 
     /// The partition's owner list from each ring in which this node is an owner.
     fn owners(&self, partition: Partition) -> impl Iterator<Item = &Vec<NodeId>> {
-        let rings = std::iter::once(self.ring).chain(self.previous);
-        let lists = rings.filter_map(move |ring| ring.table.get(partition.index()));
+        let lists = self.rings().filter_map(move |ring| ring.table.get(partition.index()));
         lists.filter(|owners| owners.contains(&self.me))
+    }
+
+    fn rings(&self) -> impl Iterator<Item = &Ring> {
+        std::iter::once(self.ring).chain(self.previous)
     }
 }
 

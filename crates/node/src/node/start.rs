@@ -295,7 +295,7 @@ fn claim_store(
 /// Whether the node may have data that no other replica has.
 fn has_only_copy(identity: &Identity) -> bool {
     ownership(identity)
-        .is_some_and(|ownership| ownership.has_sole_partition() && !ownership.ring.awaits_members)
+        .is_some_and(|ownership| ownership.has_only_copy() && !ownership.ring.awaits_members)
 }
 
 fn log_startup(config: &NodeConfig, identity: &Identity, claim: ClaimOutcome, data_dir: &DataDir) {

@@ -27,6 +27,8 @@ pub struct AcceptedLoss {
     pub was_missing: bool,
     /// Where the damaged files were set aside, if any were.
     pub quarantine_path: Option<PathBuf>,
+    /// Whether the node has the only replica of a bucket's keys in partitions that other nodes refill.
+    pub has_sole_bucket: bool,
     /// The names of the objects known to be lost.
     pub lost: Vec<String>,
     removal: Batch,
@@ -51,14 +53,14 @@ impl AcceptedLoss {
     }
 }
 
-/// Accepts data loss in the partitions that only this stopped node owns, so that it can restart with whatever
+/// Accepts the loss of data of which only this stopped node had a copy, so that it can restart with whatever
 /// is still readable.
 pub fn accept_loss(path: &Path) -> Result<AcceptedLoss, StartError> {
     let data_dir = DataDir::lock_existing(path)?;
     let identity = Identity::peek(&data_dir.identity())?;
-    let Some(ownership) = ownership(&identity).filter(Ownership::has_sole_partition) else {
+    let Some(ownership) = ownership(&identity).filter(Ownership::has_only_copy) else {
         return Err(StartError::Config(format!(
-            "the node of {} shares all its partitions with others: start it, and they refill it, except for buckets with n=1",
+            "the node of {} has no data that other replicas lack: start it, and they refill what it has lost",
             path.display()
         )));
     };
@@ -88,7 +90,17 @@ pub fn accept_loss(path: &Path) -> Result<AcceptedLoss, StartError> {
     }
     let mut removal = Batch::new();
     let lost = drop_lost_objects(&*store, ownership, &mut removal).map_err(store_error)?;
-    Ok(AcceptedLoss { was_missing, quarantine_path, lost, removal, store, data_dir })
+    let mut partitions = ownership.ring.partitions.all();
+    let has_sole_bucket = partitions.any(|partition| ownership.has_sole_bucket(partition));
+    Ok(AcceptedLoss {
+        was_missing,
+        quarantine_path,
+        has_sole_bucket,
+        lost,
+        removal,
+        store,
+        data_dir,
+    })
 }
 
 /// Voids the marks that witnesses remember, which would expose the accepted rollback again.

@@ -249,7 +249,7 @@ fn sole_owner_keeps_the_readable_members_of_a_damaged_collection() {
     let (fixture, mut ring, mut report) = (Fixture::new(), ring(), DamageReport::default());
     fixture.damage("objects", DENSE_PARTITION);
     ring.table[DENSE_PARTITION.index()] = vec![ME];
-    let ownership = Ownership { me: ME, ring: &ring, previous: None };
+    let ownership = Ownership { me: ME, ring: &ring, previous: None, buckets: &BTreeMap::new() };
     let store = fixture.open().store;
     scan_partitions(&*store, ownership, Damage::None, Method::Copy, &mut report).expect("scanned");
     assert_eq!(report.count(SalvageAction::AcceptLoss), 1);
@@ -542,7 +542,7 @@ fn damaged_hint_spares_others_with_its_token() {
     flip_bit_in_any_file(dir.path(), &hint(1));
     let (opened, copy, mut report) = (open("store"), open("copy").store, DamageReport::default());
     assert_eq!(opened.suspect_reason, None);
-    let ownership = Ownership { me: ME, ring: &ring(), previous: None };
+    let ownership = Ownership { me: ME, ring: &ring(), previous: None, buckets: &BTreeMap::new() };
     scan_partitions(&*opened.store, ownership, Damage::None, Method::InPlace, &mut report)
         .expect("scanned");
     copy_ranges(&*opened.store, &*copy, &report).expect("copied");

@@ -85,7 +85,8 @@ fn lost_members_without_names_share_one_scan() {
 /// The rows that a sole owner deletes when it accepts its loss.
 fn dropped_rows(disk: &Disk) -> BTreeSet<Bytes> {
     let ring = single_partition_ring(1, 1);
-    let ownership = Ownership { me: NodeId::new(1), ring: &ring, previous: None };
+    let ownership =
+        Ownership { me: NodeId::new(1), ring: &ring, previous: None, buckets: &BTreeMap::new() };
     let mut batch = Batch::new();
     drop_lost_objects(disk, ownership, &mut batch).expect("the keys are readable");
     let deleted = batch.into_ops().into_iter().filter_map(|op| match op {

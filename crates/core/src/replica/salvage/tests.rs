@@ -14,7 +14,7 @@ fn ring(owners: &[u64]) -> Ring {
 }
 
 fn actions(ring: &Ring, previous: Option<&Ring>) -> [SalvageAction; 3] {
-    let ownership = Ownership { me: ME, ring, previous };
+    let ownership = Ownership { me: ME, ring, previous, buckets: &BTreeMap::new() };
     [Damage::None, Damage::Values, Damage::Keys].map(|damage| ownership.action(PARTITION, damage))
 }
 
