@@ -55,6 +55,29 @@ fn write_whose_client_has_closed_is_refused_after_a_short_freeze() {
     assert_eq!(patient.command("GET k"), "kept");
 }
 
+/// The node has read the command by then, and the close follows so soon that it could be a half close.
+#[test]
+fn write_whose_client_closes_just_after_a_freeze_is_refused() {
+    let cluster = Cluster::with_flags(2, &["--replicas", "2", "--request-timeout", "10s"]);
+    let [node, replica] = &cluster.nodes[..] else { unreachable!("there are two") };
+    let mut patient = Redis::connect(&node.resp);
+    let mut impatient = Redis::connect(&node.resp);
+    wait_until("the key is stored", || (impatient.command("HSET h f kept") == ":1").then_some(()));
+    replica.freeze();
+    node.freeze();
+    impatient.send(&["HSET", "h", "f", "abandoned"]);
+    std::thread::sleep(Duration::from_millis(150));
+    node.resume();
+    std::thread::sleep(Duration::from_millis(40));
+    drop(impatient);
+    std::thread::sleep(Duration::from_millis(150));
+    replica.resume();
+    wait_until("the closed connection is served", || {
+        patient.command("INFO clients").contains("connected_clients:1\r").then_some(())
+    });
+    assert_eq!(patient.command("HGET h f"), "kept");
+}
+
 #[test]
 fn write_that_waits_at_a_frozen_replica_runs_only_if_its_client_stays() {
     let cluster = Cluster::with_flags(2, &["--replicas", "1", "--request-timeout", "10s"]);

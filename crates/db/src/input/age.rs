@@ -107,9 +107,11 @@ impl InputAge {
         }
     }
 
-    /// Records that the client has closed the connection while it was waiting for a reply.
-    pub const fn on_close(&mut self) {
-        self.is_closed = true;
+    /// Records that the client has closed the connection before its reply. If it did so right after the node had read
+    /// its request, it may only have finished sending, unless that request had waited through a freeze.
+    pub fn on_close(&mut self, is_right_after_read: bool) {
+        self.is_closed |= !is_right_after_read;
+        self.check_close(|| true);
     }
 
     pub(super) const fn is_closed(&self) -> bool {

@@ -38,7 +38,7 @@ pub(super) struct Pipeline {
     pub(super) delay: Duration,
     /// How long the node's process stays frozen after the commands have arrived.
     pub(super) freeze: Duration,
-    /// Whether the client closes the connection before any reply, and before the end of any freeze.
+    /// Whether the client closes the connection before any reply.
     pub(super) is_closed: bool,
 }
 
@@ -57,10 +57,10 @@ impl Pipeline {
         if !self.freeze.is_zero() {
             node.sleep(self.freeze).await;
             node.age().on_freeze(arrived_at, self.freeze);
-            node.age().check_close(|| self.is_closed);
         }
         if self.is_closed {
-            node.age().on_close();
+            // After a freeze, the node reads the commands and the close at once.
+            node.age().on_close(!self.freeze.is_zero());
         }
         for line in &self.lines {
             node.sleep(self.delay).await;

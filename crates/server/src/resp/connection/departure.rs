@@ -40,9 +40,7 @@ impl Departure {
         if stream.is_closed_by_client() {
             self.is_half_closed |= stream.last_activity().elapsed() < HALF_CLOSE_TIME;
             self.is_closed_early |= !stream.is_long_busy();
-            if !self.is_half_closed {
-                stream.on_close();
-            }
+            stream.on_close(self.is_half_closed);
         }
     }
 

@@ -192,9 +192,9 @@ impl Stream {
         self.stream.tracked().is_closed_by_client()
     }
 
-    /// Records that the client has closed the connection while it was waiting for a reply.
-    pub(super) fn on_close(&self) {
-        self.stream.input().age().on_close();
+    /// Records that the client has closed the connection before its reply.
+    pub(super) fn on_close(&self, is_half_closed: bool) {
+        self.stream.input().age().on_close(is_half_closed);
     }
 
     /// Whether input or EOF may be waiting. If not, the task is woken when it arrives.

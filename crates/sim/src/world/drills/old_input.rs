@@ -143,7 +143,7 @@ fn delete_without_a_context_stops_after_a_slow_read_if_its_client_has_closed() {
             let doomed = cart.clone();
             let result = drill.call_node(0, async move |node| {
                 if is_closed {
-                    node.age().on_close();
+                    node.age().on_close(false);
                 }
                 node.for_request().db().delete(doomed, None).await
             });
