@@ -238,7 +238,7 @@ fn find_subcommand(arguments: &[OsString]) -> (clap::Command, usize) {
 pub(crate) struct Connection {
     /// The node to connect to; any member works. If several are listed, a ready one is used
     #[arg(long, value_name = "URL,…", env = "STATOR_ENDPOINT")]
-    #[arg(default_value = "http://127.0.0.1:7411", global = true)]
+    #[arg(default_value = "127.0.0.1:7411", global = true)]
     pub(crate) endpoint: Vec<Endpoints>,
     /// Print JSON: one document, or one line per item
     #[arg(long, global = true)]

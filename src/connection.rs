@@ -200,3 +200,18 @@ impl Certificates {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use crate::cli::{Cli, Command, Endpoints};
+
+    #[test]
+    fn default_endpoint_uses_the_certificates() {
+        let cli = Cli::parse_from(["stator", "get", "carts", "alice"]);
+        let Command::Get(args) = cli.command else { unreachable!("it is a get") };
+        let Endpoints(endpoints) = &args.connection.endpoint[0];
+        assert!(endpoints[0].accepts_tls());
+    }
+}

@@ -11,12 +11,12 @@ import (
 	"time"
 )
 
-const defaultEndpoint = "http://127.0.0.1:7411"
+const defaultEndpoint = "127.0.0.1:7411"
 
 // Options configure a [Client]. An empty field takes its value from the command line's environment variable.
 type Options struct {
 	// Endpoints are the URLs of some nodes (STATOR_ENDPOINT, separated by commas). The default is
-	// http://127.0.0.1:7411. Name several, so that the program can start while one is down.
+	// 127.0.0.1:7411. Name several, so that the program can start while one is down.
 	Endpoints []string
 	// Token is a user's access token (STATOR_TOKEN, STATOR_TOKEN_FILE).
 	Token string
@@ -49,7 +49,7 @@ func (o Options) endpoints() ([]string, error) {
 		endpoint, ok := parseEndpoint(strings.TrimSpace(text), scheme)
 		if !ok {
 			// Without the text, which may contain a password.
-			return nil, invalid("an endpoint must look like %s, without a path or credentials", defaultEndpoint)
+			return nil, invalid("an endpoint must look like http://%s, without a path or credentials", defaultEndpoint)
 		}
 		if len(urls) > 0 && strings.HasPrefix(endpoint, "https:") != strings.HasPrefix(urls[0], "https:") {
 			return nil, invalid("use either http or https for all endpoints")

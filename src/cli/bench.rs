@@ -68,7 +68,7 @@ pub(crate) struct BenchArgs {
     pub(crate) protocol: Protocol,
     /// The nodes to spread the connections over; may be repeated or a list
     #[arg(long, value_name = "URL,…", value_delimiter = ',', env = "STATOR_ENDPOINT")]
-    #[arg(default_value = "http://127.0.0.1:7411", help_heading = "Target")]
+    #[arg(default_value = "127.0.0.1:7411", help_heading = "Target")]
     pub(crate) endpoint: Vec<Endpoint>,
     /// With --protocol resp: the addresses to spread the connections over [default: 127.0.0.1:7412,
     /// or 127.0.0.1:6379 for Redis]

@@ -2,7 +2,7 @@
 
 import { firstLine } from "./credential-file.js";
 
-const DEFAULT_ENDPOINT = "http://127.0.0.1:7411";
+const DEFAULT_ENDPOINT = "127.0.0.1:7411";
 
 export interface ClientOptions {
   /** One or more nodes. Default: `STATOR_ENDPOINT`. */
@@ -41,7 +41,7 @@ function endpoint(text: string, defaultScheme: string): URL {
   const full = text.includes("://") ? text : `${defaultScheme}://${text}`;
   const url = URL.canParse(full) ? new URL(full) : undefined;
   if (!url || !["http:", "https:"].includes(url.protocol) || url.pathname !== "/" || url.username) {
-    throw new TypeError(`an endpoint must look like ${DEFAULT_ENDPOINT}, without a path or credentials`);
+    throw new TypeError(`an endpoint must look like http://${DEFAULT_ENDPOINT}, without a path or credentials`);
   }
   return url;
 }

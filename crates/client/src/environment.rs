@@ -10,7 +10,7 @@ use crate::tls::{InvalidPem, Tls};
 use stator_wire::secret::{ClientKey, InvalidClientKey};
 
 /// The HTTP endpoint of a demo's first node, and of a node with default settings.
-const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:7411";
+const DEFAULT_ENDPOINT: &str = "127.0.0.1:7411";
 
 /// An error from reading options from the environment.
 #[derive(Clone, Debug, thiserror::Error)]

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 from . import _credential_file
 from ._duration import Duration
 
-DEFAULT_ENDPOINT = "http://127.0.0.1:7411"
+DEFAULT_ENDPOINT = "127.0.0.1:7411"
 
 
 class Options(TypedDict, total=False):
@@ -50,7 +50,7 @@ def endpoints(given: str | Sequence[str] | None, options: Options) -> list[str]:
 def _endpoint(text: str, default_scheme: str) -> str:
     url = urlsplit(text if "://" in text else f"{default_scheme}://{text}")
     if url.scheme not in ("http", "https") or not url.hostname or url.port == 0 or url.path.strip("/") or url.username:
-        raise ValueError(f"an endpoint must look like {DEFAULT_ENDPOINT}, without a path or credentials")
+        raise ValueError(f"an endpoint must look like http://{DEFAULT_ENDPOINT}, without a path or credentials")
     return f"{url.scheme}://{url.netloc}"
 
 
