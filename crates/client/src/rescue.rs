@@ -52,6 +52,9 @@ pub struct RescueRequest {
     /// For the head of a set or map, whether the cluster still has a member that the removed node had removed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_ignored_removal: bool,
+    /// Whether the cluster may have had no copy of the row, which makes it doubtful.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_orphaned: bool,
     /// Merges nothing, and only checks whether the outcome would be [`RescueResponse::DeleteIgnored`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub check_delete: bool,
@@ -124,6 +127,7 @@ impl RescueRequest {
             is_empty: false,
             is_replaced: false,
             has_ignored_removal: false,
+            is_orphaned: false,
             check_delete: false,
             handover_from: None,
         }

@@ -190,17 +190,32 @@ impl OfflineRows {
 
     /// Whether the members with these ids may have had no copy of the object, without knowing it. After a change of the
     /// ring, either ring may have had the only copies.
-    pub fn may_be_orphaned(&self, key: &ObjectKey, members: &[&str]) -> bool {
-        let is_member = |node: &NodeId| members.contains(&node.to_string().as_str());
+    pub fn may_be_orphaned(&self, key: &ObjectKey, members: &[String]) -> bool {
+        let is_member = |node: &NodeId| members.contains(&node.to_string());
+        let has_diverged = self.ring.removed.iter().any(is_member);
         let has_too_few = |ring: &Ring| {
-            let fact = self.buckets.get(key.bucket());
-            let n = fact.map_or(ring.replicas, |fact| fact.properties(ring).fixed.n);
+            let n = self.replicas(key, ring);
             // The last primary may have lost its store. The cluster notices that only if no other owner refills it.
             let needed = if n < ring.replicas { 2 } else { 1 };
-            let primaries = ring.all_primaries(ring.partition_of(key.token()), n);
-            primaries.filter(is_member).count() < needed
+            let kept = if has_diverged {
+                // The ring before the split is forgotten, so any node of this side may have been a primary.
+                let given_up = self.ring.members.keys().filter(|node| !is_member(node));
+                usize::from(n).saturating_sub(given_up.count())
+            } else {
+                ring.all_primaries(ring.partition_of(key.token()), n).filter(is_member).count()
+            };
+            kept < needed
         };
         has_too_few(&self.ring) || self.previous_ring.as_deref().is_some_and(has_too_few)
+    }
+
+    /// Whether the object's bucket has fewer replicas than the ring, so that it can be lost while its partition isn't.
+    pub fn is_in_small_bucket(&self, key: &ObjectKey) -> bool {
+        self.replicas(key, &self.ring) < self.ring.replicas
+    }
+
+    fn replicas(&self, key: &ObjectKey, ring: &Ring) -> u8 {
+        self.buckets.get(key.bucket()).map_or(ring.replicas, |fact| fact.properties(ring).fixed.n)
     }
 
     /// Whether the node has found damage or lost a partition, and not made up for it.

@@ -44,6 +44,8 @@ pub struct RescuedRow {
     pub is_replaced: bool,
     /// For the head of a set or map, whether [`Db::check_delete`] has found a removal in any member.
     pub has_ignored_removal: bool,
+    /// Whether the cluster may have had no copy. A client's delete has found nothing then, and left no trace.
+    pub is_orphaned: bool,
 }
 
 /// How a removed node's history relates to the cluster's.
@@ -142,6 +144,11 @@ impl RescuedRow {
     /// Whether a cluster at this round may have collected the row's tombstone.
     fn may_be_collected(&self, cluster: CollectRound) -> bool {
         may_have_collected(self.round, cluster)
+    }
+
+    /// Whether a cluster at this round may have deleted the row without remembering it.
+    fn is_doubtful(&self, cluster: CollectRound) -> bool {
+        self.is_orphaned || self.may_be_collected(cluster)
     }
 
     fn newest_value(&self, now: WallTime) -> Option<&Value> {
@@ -304,7 +311,7 @@ impl Db<'_> {
         let (now, merged) = (self.now(), current.clone().merge(row.state.clone()));
         let may_skip = policy == DoubtfulPolicy::Skip;
         let is_skipped = may_skip
-            && (row.may_be_collected(round)
+            && (row.is_doubtful(round)
                 || verdict::prolongs_dead_members(row, current, &merged, now));
         let (mut head_stamps, mut outcome) = (None, RescueOutcome::Merged);
         if key.is_member() {
@@ -357,7 +364,7 @@ impl Db<'_> {
             return Ok(RescueOutcome::Known);
         }
         // The new members are skipped then too.
-        if policy == DoubtfulPolicy::Skip && row.may_be_collected(reply.round) {
+        if policy == DoubtfulPolicy::Skip && row.is_doubtful(reply.round) {
             let is_known = self.judge_unmerged(key, &state, reply).await? == RescueOutcome::Known;
             return Ok(if is_known { RescueOutcome::Known } else { RescueOutcome::Doubtful });
         }
@@ -413,7 +420,7 @@ impl Db<'_> {
         if current.version > 0 {
             return Ok(verdict::judge_strong(row, &current, now));
         }
-        let is_doubtful = row.cluster_round.is_none_or(|round| row.may_be_collected(round));
+        let is_doubtful = row.cluster_round.is_none_or(|round| row.is_doubtful(round));
         let change = match row.newest_value(now) {
             Some(_) if is_doubtful && policy == DoubtfulPolicy::Skip => {
                 return Ok(RescueOutcome::Doubtful);

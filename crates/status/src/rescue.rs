@@ -46,6 +46,7 @@ impl Request {
             is_empty: request.is_empty,
             is_replaced: request.is_replaced,
             has_ignored_removal: request.has_ignored_removal,
+            is_orphaned: request.is_orphaned,
         };
         let policy =
             if request.with_doubtful { DoubtfulPolicy::Merge } else { DoubtfulPolicy::Skip };

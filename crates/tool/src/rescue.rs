@@ -65,8 +65,7 @@ enum Mode {
     Operator,
     /// An operator who accepts that deleted data may return.
     WithDoubtful,
-    /// The removed node itself, which was last a member of this ring. It changes no strong key, and sends no object
-    /// of which the cluster may have had no copy: a client's delete has found nothing then, and left no trace.
+    /// The removed node itself, which was last a member of this ring. It changes no strong key.
     Handover(RingVersion),
 }
 
@@ -91,6 +90,8 @@ struct Rescue<'a> {
     client: Remote,
     tell: &'a dyn Fn(Notice),
     owners: Owners,
+    /// The ids of the cluster's members.
+    members: Vec<String>,
     source: RescueSource,
     removals: Option<usize>,
     mode: Mode,
@@ -143,7 +144,10 @@ async fn rescue(
     }
     // A task of its own, since one read of a large store can block this one for minutes.
     let _renewals = client.spawn(renew_pause(client.clone()));
+    let members = client.overview().await?.cluster.members;
+    let remaining = members.into_iter().filter(|member| !member.is_removed());
     let rescue = Rescue {
+        members: remaining.map(|member| member.id).collect(),
         client: client.clone(),
         tell,
         owners: Owners::discover(client).await?,
@@ -222,9 +226,6 @@ async fn send_rows(
     let applied_removals = totals.put_back;
     rescue.has_missed_rows = node_data.has_missed_rows();
     let mut raise_result = Ok(());
-    let members = rescue.client.overview().await?.cluster.members;
-    let remaining = members.iter().filter(|member| !member.is_removed());
-    let member_ids: Vec<&str> = remaining.map(|member| member.id.as_str()).collect();
     loop {
         let batch = node_data.next_batch().map_err(read_error)?;
         if batch.is_empty() {
@@ -236,18 +237,12 @@ async fn send_rows(
             raise_result = rescue.raise_versions(highest).await;
         }
         max_version = max_version.max(highest);
-        let is_withheld = |OfflineObject { key, state, head, .. }: &OfflineObject| {
-            matches!(rescue.mode, Mode::Handover(_))
-                && state.as_ref().is_ok_and(|state| has_value(key, state, head.as_ref()))
-                && node_data.may_be_orphaned(key, &member_ids)
-        };
         let mut results = stream::iter(batch)
             .map(async |object| match &raise_result {
-                _ if is_withheld(&object) => (Ok(RescueResponse::Doubtful), object.key),
                 Err(failure) if object.key.bucket().is_strong() => {
                     (Err(failure.cause().to_owned()), object.key)
                 }
-                _ => (rescue.send(&object).await, object.key),
+                _ => (rescue.send(node_data, &object).await, object.key),
             })
             .buffer_unordered(CONCURRENCY);
         while let Some((result, key)) = results.next().await {
@@ -295,13 +290,15 @@ impl Rescue<'_> {
         node_data: &mut OfflineRows,
         totals: &mut Totals,
     ) -> Result<BTreeSet<ObjectKey>, Failure> {
-        let send = async |object: OfflineObject| (self.send_removal(&object).await, object.key);
         let mut heads = BTreeSet::new();
         loop {
             let batch = node_data.next_removals().map_err(read_error)?;
             if batch.is_empty() {
                 return Ok(heads);
             }
+            let send = async |object: OfflineObject| {
+                (self.send_removal(node_data, &object).await, object.key)
+            };
             let mut results = stream::iter(batch).map(send).buffer_unordered(CONCURRENCY);
             while let Some((response, key)) = results.next().await {
                 match response {
@@ -314,9 +311,13 @@ impl Rescue<'_> {
     }
 
     /// Returns `None` on any failure. The row is sent again with the other members, and reported then.
-    async fn send_removal(&self, object: &OfflineObject) -> Option<RescueResponse> {
+    async fn send_removal(
+        &self,
+        node_data: &OfflineRows,
+        object: &OfflineObject,
+    ) -> Option<RescueResponse> {
         if object.is_replaced {
-            return self.send(object).await.ok();
+            return self.send(node_data, object).await.ok();
         }
         // The outcome would only make the head doubtful.
         if self.mode == Mode::WithDoubtful {
@@ -329,7 +330,11 @@ impl Rescue<'_> {
         self.client.retry(|| self.client.rescue(&request)).await.ok()
     }
 
-    async fn send(&self, object: &OfflineObject) -> Result<RescueResponse, String> {
+    async fn send(
+        &self,
+        node_data: &OfflineRows,
+        object: &OfflineObject,
+    ) -> Result<RescueResponse, String> {
         let OfflineObject { key, round, head, fence, .. } = object;
         let state = match &object.state {
             Ok(state) => state,
@@ -352,6 +357,13 @@ impl Rescue<'_> {
         let row = Seen { round: *round, generation: None, state: state.clone() };
         let mut request = RescueRequest::new(key, &row);
         request.with_doubtful = self.mode == Mode::WithDoubtful;
+        let doubts_orphan = match self.mode {
+            Mode::Handover(_) => true,
+            // An operator who has given up a whole partition wants it back as it was, as from a backup.
+            Mode::Operator => node_data.is_in_small_bucket(key),
+            Mode::WithDoubtful => false,
+        };
+        request.is_orphaned = doubts_orphan && node_data.may_be_orphaned(key, &self.members);
         request.source = Some(self.source);
         request.removals = self.removals;
         match self.mode {

@@ -5,6 +5,7 @@ use stator_core::membership::admin::AdminRequest;
 use stator_core::object::ObjectKey;
 use stator_core::ring::StagedChange;
 use stator_db::Expiry;
+use stator_tool::rescue;
 use stator_tool::rescue::handover::{self, Obstacle, Outcome};
 
 use super::last_copy::wipe;
@@ -124,6 +125,14 @@ fn handover_revives_nothing_whose_replicas_were_all_given_up() {
             let remains = remove(drill, nodes[0], nodes[1]);
             let doomed = single.clone();
             drill.call(nodes[1], async |db| db.remove(doomed).await).expect("the delete succeeds");
+            if !is_ring_small {
+                let mut rows = remains.rows();
+                let cluster = drill.world.remote(nodes[1]);
+                let by_hand = drill.world.start_command(async move {
+                    rescue::run(&cluster, "lost", &mut rows, false, &|_| ()).await
+                });
+                assert_eq!(finish(drill, &by_hand).expect("the members run").totals.doubtful, 1);
+            }
             let leftovers = hand_over(drill, remains, nodes[1]).leftovers();
             assert_eq!(drill.get(nodes[1], &single).as_deref(), Ok(""));
             assert!(
@@ -148,8 +157,10 @@ fn handover_revives_nothing_whose_other_replica_has_lost_its_store() {
         drill.commit(nodes[2], Some(nodes[0]), StagedChange::RemoveDead);
         drill.wait(60);
         let doomed = pair.clone();
-        drill.call(nodes[1], async |db| db.remove(doomed).await).expect("the delete succeeds");
-        assert!(hand_over(drill, remains, nodes[1]).leftovers().is_some());
+        let was_found =
+            drill.call(nodes[1], async |db| db.remove(doomed).await).expect("the delete succeeds");
+        // A fallback may have had a hint. The delete has left a tombstone then, so nothing is in doubt.
+        assert_eq!(hand_over(drill, remains, nodes[1]).leftovers().is_some(), !was_found);
         assert_eq!(drill.get(nodes[1], &pair).as_deref(), Ok(""));
     });
 }

@@ -158,6 +158,7 @@ fn rescue() -> Value {
         "is_empty": property("boolean", "Whether this is the head of a set or map of which that node has no member."),
         "is_replaced": property("boolean", "For a removed member, whether its set or map was deleted and given other members."),
         "has_ignored_removal": property("boolean", "For the head of a set or map, whether the cluster still has a member that the node had removed."),
+        "is_orphaned": property("boolean", "Whether the cluster may have had no copy of the row, which makes it doubtful."),
         "check_delete": property("boolean", "Merges nothing, and only checks whether the outcome would be `delete-ignored`."),
     });
     object(&["name", "state", "round"], properties)
