@@ -62,7 +62,13 @@ fn write_whose_client_closes_just_after_a_freeze_is_refused() {
     let [node, replica] = &cluster.nodes[..] else { unreachable!("there are two") };
     let mut patient = Redis::connect(&node.resp);
     let mut impatient = Redis::connect(&node.resp);
-    wait_until("the key is stored", || (impatient.command("HSET h f kept") == ":1").then_some(()));
+    // A strong command waits for the replica before it writes.
+    for redis in [&mut patient, &mut impatient] {
+        assert_eq!(redis.command("SELECT 16"), "+OK");
+    }
+    wait_until("the key is stored", || {
+        impatient.command("HSET h f kept").starts_with(':').then_some(())
+    });
     replica.freeze();
     node.freeze();
     impatient.send(&["HSET", "h", "f", "abandoned"]);
