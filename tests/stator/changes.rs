@@ -187,3 +187,21 @@ fn subscriber_gets_error_on_losing_permission() {
     let error = subscriber.reply();
     assert!(error.starts_with("-NO"), "{error}");
 }
+
+/// A reader that is cut off after some hundred changes must be able to resume behind them.
+#[test]
+fn positions_follow_every_few_hundred_changes() {
+    let (_dir, node) = Node::standalone(&[]);
+    let put = |key: u32| serde_json::json!({"op": "put", "bucket": "carts", "key": key.to_string(), "text": "v"});
+    for first in [0, 500, 1000] {
+        let puts: Value = (first..first + 500).map(put).collect();
+        assert_eq!(
+            node.send(&Request::new("POST", "/v1/batch").body(puts.to_string())).status,
+            200
+        );
+    }
+    let feed = node.send(&Request::get("/v1/changes/carts?follow=false"));
+    let lines = crate::harness::json_lines(&feed);
+    let runs: Vec<_> = lines.split(|line| line.get("position").is_some()).map(<[_]>::len).collect();
+    assert!(runs.iter().sum::<usize>() >= 1500 && runs.iter().all(|run| *run < 300), "{runs:?}");
+}

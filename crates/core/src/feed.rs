@@ -39,6 +39,8 @@ use crate::time::{Instant, Now};
 
 /// How often the client gets its position while keys keep changing.
 const POSITION_INTERVAL: Duration = Duration::from_secs(1);
+/// A position also follows this many events. A slow client may take minutes for what the node sends in a second.
+const POSITION_EVENTS: usize = 100;
 /// How often the client gets its position while nothing changes.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// After this long without progress, the client should try another node.
@@ -142,6 +144,8 @@ pub struct Reader {
     last_report: (Instant, Option<u64>),
     /// Whether the client has a position. It needs one as a baseline before it receives any changes.
     has_position: bool,
+    /// How many changes the client has taken since the last position.
+    unreported_events: usize,
     /// The last read error. Cleared once no source is stuck.
     last_error: Option<RequestError>,
     stalled_since: Option<Instant>,
@@ -174,6 +178,7 @@ impl Reader {
             events: VecDeque::new(),
             last_report: (now.instant, None),
             has_position,
+            unreported_events: 0,
             last_error: None,
             stalled_since: None,
         }
@@ -286,7 +291,9 @@ impl Reader {
     /// Takes the next event for the client. The caller drains all events before each step, which bounds the
     /// queue.
     pub fn next_event(&mut self) -> Option<FeedEvent> {
-        self.events.pop_front()
+        let event = self.events.pop_front()?;
+        self.unreported_events += usize::from(!matches!(event, FeedEvent::Position { .. }));
+        Some(event)
     }
 
     /// Emits the position as soon as changes stop, and periodically otherwise.
@@ -294,7 +301,7 @@ impl Reader {
         let quiet_count = self.logs.quiet_update_count().filter(|_| self.scan.is_done());
         let (reported_at, reported_count) = self.last_report;
         let interval = match quiet_count {
-            _ if !self.has_position => Duration::ZERO,
+            _ if !self.has_position || self.unreported_events >= POSITION_EVENTS => Duration::ZERO,
             Some(_) if quiet_count == reported_count => HEARTBEAT_INTERVAL,
             Some(_) => Duration::ZERO,
             // The first change after an idle period is usually the only one, so wait for it to finish.
@@ -305,6 +312,7 @@ impl Reader {
             return;
         }
         (self.last_report, self.has_position) = ((now, quiet_count), true);
+        self.unreported_events = 0;
         let (logs, scan) = (self.logs.position(), self.scan.position());
         self.events.push_back(FeedEvent::Position {
             position: Position {

@@ -44,6 +44,9 @@ use crate::listener::{self, Audience, ConnectionLimits};
 use crate::socket::Socket;
 use crate::tls::AppProtocol;
 
+/// The most that the kernel queues for a client that isn't reading.
+#[cfg(target_os = "linux")]
+const MAX_UNSENT_BYTES: u32 = 32 * 1024;
 /// The maximum size of a request head: a 65,534-byte target, a value's metadata, and generous headroom.
 /// Longer targets are extracted first ([`preamble`]).
 const MAX_HEAD_BYTES: usize = 128 * 1024;
@@ -219,6 +222,9 @@ impl Server {
     ) {
         // A failure only adds latency to small responses.
         let _ = stream.tcp().set_nodelay(true);
+        // Otherwise a write waits until megabytes have left the kernel's buffer, and a slow client looks stalled.
+        #[cfg(target_os = "linux")]
+        let _ = socket2::SockRef::from(stream.tcp()).set_tcp_notsent_lowat(MAX_UNSENT_BYTES);
         let head_timeout =
             if slot.is_spare() { SPARE_HEAD_TIMEOUT } else { self.limits.head_timeout };
         let accepted = self.api.config.tls.accept(stream, AppProtocol::Http, head_timeout);
