@@ -411,6 +411,14 @@ impl View {
             || self.ring.as_ref().is_some_and(|ring| ring.strong_databases)
     }
 
+    /// Whether this is the ordinary bucket of a strong database, which Redis clients don't see. It takes no values, but
+    /// any that it has can be read and deleted.
+    #[inline]
+    pub fn is_hidden(&self, bucket: &BucketName) -> bool {
+        self.ring.as_ref().is_some_and(|ring| ring.strong_databases)
+            && bucket.redis_database().is_some()
+    }
+
     /// The acknowledged choices of `n` and `conflicts` that have lost to an earlier creation (rule 7).
     pub fn lost_choices(&self) -> impl Iterator<Item = (&BucketName, LostChoice)> {
         self.ring.iter().flat_map(move |ring| {

@@ -67,6 +67,13 @@ impl Shard {
                     .push(Effect::Reply { request: client, reply: Err(inactive.into()) });
             }
         }
+        if let Operation::Put(put) = &request.operation
+            && put.value != NewValue::Tombstone
+            && self.shared.view.is_hidden(put.key.bucket())
+        {
+            let reply = Err(RequestError::Converted);
+            return env.out.push(Effect::Reply { request: client, reply });
+        }
         if let Operation::Changes(body) = &request.operation
             && body.node == self.config.me
         {
