@@ -107,15 +107,15 @@ pub(crate) enum Command {
     Du(DuArgs),
     /// Import files from a folder, objects from JSON Lines, or keys from Redis
     ///
-    /// Objects that already have the same value are skipped, so an interrupted import can be run again. Other
-    /// values are replaced. Items that can't be stored are listed, and don't stop the import.
+    /// Objects that already have the same value are skipped, so an interrupted import can be run again. It
+    /// replaces only what earlier imports have written, which a journal records, and never deletes. Items that can't be stored are listed, and don't stop the import.
     ///
     /// From a folder, each file becomes an object whose key is its relative path. The content type is derived
     /// from the file name, and symbolic links are not followed. Exported objects keep their expiry, metadata
     /// and content type, and a new bucket gets the exported bucket's properties.
     ///
     /// Each JSON line needs a key and a value: {"key": "a", "text": "b"}. The other fields that an export
-    /// writes are optional. A new bucket gets the cluster's defaults.
+    /// writes are optional.
     ///
     /// Keys of a running Redis, or of an RDB file, keep their expiry. The password may also be in
     /// REDISCLI_AUTH. Strings, hashes, sets and sorted sets are imported. Lists and streams are
@@ -123,7 +123,8 @@ pub(crate) enum Command {
     Import(ImportArgs),
     /// Write the objects of a bucket, or of all buckets, as files or as JSON Lines
     ///
-    /// As files: objects that haven't changed since the last export to the folder are skipped. Objects whose
+    /// As files: objects that haven't changed since the last export to the folder are skipped, and the files of
+    /// erased ones are deleted. Objects whose
     /// keys would lead to a path outside the folder are listed instead of written. Object attributes, such as
     /// expiry times, go to .stator-manifest.jsonl in the folder, and the bucket's properties to
     /// .stator-bucket.json.

@@ -20,3 +20,28 @@ pub(crate) fn read_hidden(prompt: &str) -> io::Result<String> {
     result?;
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }
+
+/// Warns of something that can't be undone, and fails unless the user types `answer`. `verb` says what hasn't been done.
+pub(crate) fn confirm(
+    warning: &str,
+    question: &str,
+    answer: &str,
+    verb: &str,
+) -> Result<(), crate::failure::Failure> {
+    use std::io::IsTerminal;
+
+    use crate::failure::Failure;
+
+    if !std::io::stdin().is_terminal() {
+        return Err(Failure::usage(format!("{warning}; nothing was {verb} yet"))
+            .with_advice("add --yes to confirm"));
+    }
+    anstream::eprint!("warning: {warning}. Type {question} to confirm: ");
+    let mut input = String::new();
+    if std::io::stdin().read_line(&mut input).is_err()
+        || input.trim_end_matches(['\r', '\n']) != answer
+    {
+        return Err(Failure::usage(format!("that is not {question}, so nothing was {verb}")));
+    }
+    Ok(())
+}

@@ -65,7 +65,7 @@ pub(crate) enum BackupCommand {
     /// Delete old backups, and the files that no remaining backup needs
     ///
     /// Safe to run concurrently with backups and other prunes. Unreferenced files are deleted once they are a
-    /// day old. The last backup without gaps is always kept.
+    /// day old. A complete backup is displaced only by newer complete ones of its cluster.
     Prune {
         /// The folder, or s3://BUCKET/FOLDER
         target: String,
@@ -92,7 +92,7 @@ pub(crate) struct RestoreArgs {
     /// Restore only these buckets, or the keys of a bucket that begin with a prefix [default: everything]
     #[arg(value_name = "BUCKET[/PREFIX]")]
     pub(crate) only: Vec<OsString>,
-    /// Restore the last backup that began at or before this time, such as 2026-12-23T08:05:49Z or "2h ago" [default: the
+    /// Restore the last complete backup that began at or before this time, such as 2026-12-23T08:05:49Z or "2h ago" [default: the
     /// latest]
     #[arg(long, value_name = "TIME", value_parser = parse_backup_time)]
     pub(crate) at: Option<Time>,
@@ -102,6 +102,9 @@ pub(crate) struct RestoreArgs {
     /// Like --replace, but also delete keys created in the backup's buckets since it was taken
     #[arg(long)]
     pub(crate) delete: bool,
+    /// Don't ask before --delete with an earlier backup than the latest
+    #[arg(long, short)]
+    pub(crate) yes: bool,
     /// Also add missing members to existing sets and maps, including those removed since the backup. Strong keys
     /// are kept as they are
     #[arg(long, conflicts_with_all = ["replace", "delete"])]
@@ -114,7 +117,7 @@ pub(crate) struct RestoreArgs {
     pub(crate) dry_run: bool,
     #[command(flatten)]
     pub(crate) key: KeyArgs,
-    /// The number of objects to store at a time
+    /// The number of requests at a time
     #[arg(long, default_value = "64", value_name = "N")]
     pub(crate) jobs: NonZeroUsize,
     #[command(flatten)]

@@ -80,7 +80,7 @@ pub(crate) struct CopyArgs {
     /// Where to keep the position and the record of copied versions [default: a file in ~/.local/state/stator]
     #[arg(long, value_name = "FILE")]
     pub(crate) state_file: Option<PathBuf>,
-    /// The number of objects to store at a time
+    /// The number of requests at a time
     #[arg(long, default_value = "64", value_name = "N")]
     pub(crate) jobs: NonZeroUsize,
     #[command(flatten)]

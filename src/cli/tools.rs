@@ -22,6 +22,7 @@ pub(crate) enum Format {
 /// `stator import`.
 #[derive(Args, Debug)]
 #[command(allow_missing_positional = true)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(crate) struct ImportArgs {
     /// The bucket
     #[arg(required_unless_present = "all")]
@@ -45,7 +46,14 @@ pub(crate) struct ImportArgs {
     /// CSV: quotes are ordinary text, as `mysql --batch` writes them
     #[arg(long, requires = "key_field", conflicts_with = "format")]
     pub(crate) no_quotes: bool,
-    /// CSV or JSON: the file's encoding, such as windows-1251 or gbk [default: detected]
+    /// CSV: the character before a quote within a cell, such as \ for Cassandra's tools
+    #[arg(long, value_name = "CHAR", requires = "key_field", conflicts_with_all = ["format", "no_quotes"])]
+    #[arg(value_parser = parse_escape)]
+    pub(crate) escape: Option<u8>,
+    /// CSV or JSON: store doubtful records as they read, with a warning
+    #[arg(long)]
+    pub(crate) lenient: bool,
+    /// CSV or JSON: the file's encoding, such as windows-1252 or gbk [default: by its byte-order mark, or UTF-8]
     #[arg(long, value_name = "NAME")]
     pub(crate) encoding: Option<Encoding>,
     /// Redis: the number of the database [default: 0]
@@ -58,7 +66,19 @@ pub(crate) struct ImportArgs {
     /// repeated
     #[arg(long, value_name = "PATTERN")]
     pub(crate) exclude: Vec<String>,
-    /// The number of objects to store at a time
+    /// Accept that the source is only a part: one shard's RDB file, a replica without its master, or a folder with links
+    #[arg(long)]
+    pub(crate) partial: bool,
+    /// Store only missing keys, and leave all others as they are
+    #[arg(long, conflicts_with = "overwrite")]
+    pub(crate) add: bool,
+    /// Also replace what others have written, and bring back what they have deleted
+    #[arg(long)]
+    pub(crate) overwrite: bool,
+    /// The file for the import's journal [default: one for each cluster and bucket in ~/.local/state/stator]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) state_file: Option<PathBuf>,
+    /// The number of requests at a time
     #[arg(long, default_value = "16", value_name = "N")]
     pub(crate) jobs: NonZeroUsize,
     #[command(flatten)]
@@ -73,12 +93,19 @@ fn parse_separator(text: &str) -> Result<u8, &'static str> {
     }
 }
 
+fn parse_escape(text: &str) -> Result<u8, &'static str> {
+    match text.as_bytes() {
+        [byte] if byte.is_ascii_punctuation() && *byte != b'"' => Ok(*byte),
+        _ => Err("write one punctuation character other than a quote, such as '\\'"),
+    }
+}
+
 /// `stator export`.
 #[derive(Args, Debug)]
 #[command(allow_missing_positional = true)]
 pub(crate) struct ExportArgs {
-    /// The bucket
-    #[arg(required_unless_present = "all")]
+    /// The bucket, or the keys of a bucket that begin with a prefix
+    #[arg(required_unless_present = "all", value_name = "BUCKET[/PREFIX]")]
     pub(crate) bucket: Option<OsString>,
     /// The folder to write to, which is created if it doesn't exist; or a .jsonl file, which is replaced; or
     /// - for stdout
@@ -90,7 +117,10 @@ pub(crate) struct ExportArgs {
     /// Export all buckets, each to a folder of the same name, or all to one .jsonl file
     #[arg(long, conflicts_with = "bucket")]
     pub(crate) all: bool,
-    /// The number of objects to fetch at a time
+    /// Export what can be found now, although writes on members or regions that are down may be missing
+    #[arg(long)]
+    pub(crate) partial: bool,
+    /// The number of files to write at a time
     #[arg(long, default_value = "16", value_name = "N")]
     pub(crate) jobs: NonZeroUsize,
     #[command(flatten)]

@@ -38,6 +38,11 @@ pub(super) fn run(data: &Path) -> CommandResult {
         line(
             "If you have a backup, `stator restore TARGET --add-members` then fills the gaps. It also brings back what clients have deleted since that backup.",
         )?;
+        if loss.was_missing || loss.quarantine_path.is_some() {
+            line(
+                "Afterwards, run `stator cluster acknowledge-loss`. Until then, backups have gaps and exports refuse.",
+            )?;
+        }
     }
     Ok(Exit::Success)
 }

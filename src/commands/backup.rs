@@ -138,8 +138,16 @@ async fn create(args: &BackupArgs) -> CommandResult {
             started.elapsed().as_secs_f64(),
         ))?;
     }
-    for warning in backup.gaps.iter().chain(&job.warnings().await) {
+    for warning in job.warnings().await {
         anstream::eprintln!("warning: {warning}");
+    }
+    backup.check().map_err(|failure| {
+        failure.with_advice(
+            "it is saved, but displaces no complete one: remove the cause, and run it again",
+        )
+    })?;
+    for gap in &backup.gaps {
+        anstream::eprintln!("warning: {gap}");
     }
     Ok(Exit::Success)
 }
@@ -190,13 +198,16 @@ async fn verify(target: &Target, only: Option<Time>) -> CommandResult {
         times = vec![time];
     }
     let (mut intact, mut broken, mut damage) = (0, 0, Damage::default());
+    let mut newest = Ok(());
     for time in times {
         match stator_backup::verify(target, time).await? {
             Verdict::Pruned => {
                 anstream::eprintln!("note: a prune has deleted the backup of {time}");
             }
-            Verdict::Intact(gaps) => {
+            Verdict::Intact(backup) => {
                 intact += 1;
+                newest = backup.check();
+                let gaps = backup.gaps;
                 output::line(&match gaps[..] {
                     [] => format!("{time}: complete"),
                     _ => format!("{time}: not damaged, but {}", gaps.join("; ")),
@@ -213,6 +224,7 @@ async fn verify(target: &Target, only: Option<Time>) -> CommandResult {
         }
     }
     if broken == 0 {
+        newest.map_err(|failure| failure.with_advice("remove the cause, and make a new backup"))?;
         return if intact == 0 { Err(target.no_backup_error(only)) } else { Ok(Exit::Success) };
     }
     let advice = match damage.unreadable.iter().find_map(Failure::advice) {

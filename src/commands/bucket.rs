@@ -138,14 +138,11 @@ async fn list(connection: &Connection) -> CommandResult {
 
 /// Prints a note that a bucket is empty, in case its name was misspelt.
 pub(super) fn note_empty(bucket: &OsStr) {
-    anstream::eprintln!(
-        "note: nothing is stored in the bucket {}; `stator bucket list` shows all buckets",
-        bucket.display()
-    );
+    anstream::eprintln!("note: nothing is stored in the bucket {}", bucket.display());
 }
 
 /// The error for a bucket list that may be incomplete.
-pub(super) fn incomplete_error(unreachable: &[String]) -> Failure {
+fn incomplete_error(unreachable: &[String]) -> Failure {
     let names = name_list(unreachable);
     Failure::new(format!("some buckets may be missing: {names} could not be queried"))
         .with_advice("try again when `stator cluster status` shows all members as up")

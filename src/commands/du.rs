@@ -7,6 +7,8 @@ use comfy_table::{Cell, CellAlignment, Table};
 use stator_client::human::name_list;
 use stator_client::{Client, StoredBucketsDocument, StoredDocument, StoredLevelDocument};
 use stator_core::quote::shell_word;
+use stator_remote::remote;
+use stator_tool::bucket::Bucket;
 
 use crate::cli::DuArgs;
 use crate::commands::bucket::note_empty;
@@ -26,6 +28,20 @@ pub(super) async fn run(args: DuArgs) -> CommandResult {
     let prefix = prefix.unwrap_or_default();
     let delimiter = args.delimiter.as_deref();
     let level = client.stored_below(bucket.as_bytes(), &prefix, delimiter, args.timeout).await?;
+    if level.stored == StoredDocument::default() {
+        let found = Bucket::find(&remote(&client), bucket.as_bytes()).await;
+        found.map_err(|failure| match bucket.to_string_lossy().split_once('/') {
+            Some((bucket, "")) => {
+                failure.with_advice(format!("write `stator du {}`", shell_word(bucket)))
+            }
+            Some((bucket, prefix)) => failure.with_advice(format!(
+                "write `stator du {} {}`",
+                shell_word(bucket),
+                shell_word(prefix)
+            )),
+            None => failure,
+        })?;
+    }
     if args.connection.json {
         output::json(&level)?;
         return Ok(Exit::Success);
@@ -33,14 +49,6 @@ pub(super) async fn run(args: DuArgs) -> CommandResult {
     if level.stored == StoredDocument::default() && level.exact {
         if prefix.is_empty() {
             note_empty(bucket);
-            if let Some((bucket, prefix)) = bucket.to_string_lossy().split_once('/') {
-                let prefix = if prefix.is_empty() {
-                    String::new()
-                } else {
-                    format!(" {}", shell_word(prefix))
-                };
-                anstream::eprintln!("note: write `stator du {}{prefix}`", shell_word(bucket));
-            }
         } else {
             anstream::eprintln!(
                 "note: no key in {} begins with {}",

@@ -1,92 +1,158 @@
 //! `stator export`: writes the objects of buckets as files, with the key as path, or as JSON Lines.
 
-mod lines;
-
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
-use std::sync::Arc;
+use std::path::Path;
 use std::time::Instant;
 
-use bytes::Bytes;
-use stator_backup::export::{Export, Totals, bucket_dir_name};
+use stator_backup::export::{self as folder, bucket_dir_name, lines};
 use stator_client::human::counted;
 use stator_remote::remote;
-use stator_tool::bucket::Bucket;
-use stator_tool::owners::Owners;
-use stator_tool::repairs::{self, Coverage};
+use stator_tool::cluster::Remote;
+use stator_tool::export::{self, Extent, Source};
+use stator_tool::selector::Selector;
 
-use crate::cli::ExportArgs;
-use crate::commands::bucket::{incomplete_error, note_empty};
+use crate::cli::{ExportArgs, Format};
+use crate::commands::bucket::note_empty;
 use crate::commands::files::{self, Bar};
 use crate::failure::{CommandResult, Exit, Failure};
-use crate::key_format::KeyFormat;
+use crate::key_format::format_key;
 use crate::output;
 use crate::signals::StopSignals;
 
+/// An export whose sources are ready to be read.
+struct Job {
+    args: ExportArgs,
+    cluster: Remote,
+    sources: Vec<Source>,
+    extent: Extent,
+    started: Instant,
+}
+
 /// Exports one bucket, or all buckets, to a directory or a file.
 pub(super) async fn run(args: ExportArgs) -> CommandResult {
-    if lines::is_selected(&args) {
-        return lines::run(args).await;
-    }
-    note_file_like_target(&args);
     let started = Instant::now();
-    let client = args.connection.client().await?;
-    let coverage = repairs::wait_for_export(&remote(&client), &Bar::new(None)).await;
-    let owners = Arc::new(Owners::discover(&remote(&client)).await?);
-    let defaults = Bucket::defaults(&remote(&client)).await?;
-    let list = if args.all { Some(client.buckets().await?) } else { None };
-    let mut export = Export {
-        client: args.connection.with_failover(client).await?,
-        owners,
-        defaults,
-        jobs: args.jobs.get(),
-        // Install the signal handlers only now. Until this point there is nothing to save, so a signal can
-        // simply kill the process.
-        stop: StopSignals::listen()?.first(),
-        progress: Box::new(Bar::new(None)),
-        totals: Totals::default(),
-        failures: Vec::new(),
-        notes: Vec::new(),
-        is_interrupted: false,
-    };
-    let mut failed_buckets = Vec::new();
-    if let Some(bucket) = &args.bucket {
-        let bucket = Bytes::copy_from_slice(bucket.as_bytes());
-        let properties = Bucket::from(export.client.bucket(&bucket).await?);
-        export.export_bucket(&bucket, &properties, &args.target, "").await?;
+    let client = args.connection.with_failover(args.connection.client().await?).await?;
+    let cluster = remote(&client);
+    let selector = args.bucket.as_deref().map(Selector::parse);
+    let extent = if args.partial { Extent::Partial } else { Extent::Complete };
+    let bar = Bar::new(None);
+    let sources = export::prepare(&cluster, selector.as_ref(), extent, &bar).await?;
+    if sources.iter().all(|source| source.prefix.is_empty()) {
+        bar.expect_buckets(
+            &client,
+            &sources.iter().map(|source| &source.bucket).collect::<Vec<_>>(),
+        )
+        .await;
     }
-    for properties in list.iter().flat_map(|list| &list.buckets).cloned().map(Bucket::from) {
-        let name = properties.name();
-        let bucket = KeyFormat::Percent.decode(OsStr::new(name))?;
-        let dir = args.target.join(bucket_dir_name(&bucket));
-        let result = export.export_bucket(&bucket, &properties, &dir, &format!("{name}/")).await;
-        match result {
-            Err(failure) if !export.is_interrupted => {
-                failed_buckets.push((name.to_owned(), failure));
-            }
-            result => result?,
+    let job = Job { args, cluster, sources, extent, started };
+    if is_lines(&job.args) { job.write_lines(bar).await } else { job.write_folder(bar).await }
+}
+
+/// Whether the flags or the target's name select JSON Lines.
+fn is_lines(args: &ExportArgs) -> bool {
+    match args.format {
+        Some(format) => format == Format::Jsonl,
+        None => {
+            args.target == Path::new("-") || files::is_jsonl(&args.target) && !args.target.is_dir()
         }
     }
-    drop(export.progress);
-    export.totals.seconds = started.elapsed().as_secs_f64();
-    let is_empty = export.totals.is_empty() && coverage == Coverage::Complete;
-    if let Some(bucket) = args.bucket.filter(|_| is_empty) {
-        note_empty(&bucket);
+}
+
+impl Job {
+    async fn write_lines(self, bar: Bar) -> CommandResult {
+        let mut export = lines::Export {
+            cluster: self.cluster.clone(),
+            target: lines::Target::open(&self.args.target)?,
+            stop: StopSignals::listen()?.first(),
+            progress: &bar,
+            totals: lines::Totals::default(),
+        };
+        for source in &self.sources {
+            export.export_bucket(source).await?;
+        }
+        let lines::Export { target, mut totals, .. } = export;
+        drop(bar);
+        let is_stdout = matches!(target, lines::Target::Stdout(_));
+        target.close(&self.args.target)?;
+        totals.seconds = self.started.elapsed().as_secs_f64();
+        self.note_if_empty(totals.objects);
+        let text = if self.args.connection.json {
+            serde_json::to_string(&totals).expect("numbers are JSON")
+        } else {
+            format!(
+                "{}, {} in {:.1} s",
+                counted(totals.objects, "object"),
+                output::size(totals.bytes),
+                totals.seconds
+            )
+        };
+        if is_stdout {
+            anstream::eprintln!("{text}");
+        } else {
+            output::line(&text)?;
+        }
+        Ok(Exit::Success)
     }
-    for note in &export.notes {
-        anstream::eprintln!("note: {note}");
+
+    async fn write_folder(self, bar: Bar) -> CommandResult {
+        note_file_like_target(&self.args);
+        let mut export = folder::Export {
+            cluster: self.cluster.clone(),
+            extent: self.extent,
+            jobs: self.args.jobs.get(),
+            // Install the signal handlers only now. Until this point there is nothing to save, so a signal can
+            // simply kill the process.
+            stop: StopSignals::listen()?.first(),
+            progress: &bar,
+            totals: folder::Totals::default(),
+            failures: Vec::new(),
+            is_interrupted: false,
+        };
+        let mut failed_buckets = Vec::new();
+        for source in &self.sources {
+            if !self.args.all {
+                export.export_bucket(source, &self.args.target, "").await?;
+                continue;
+            }
+            let name = format_key(&source.bucket);
+            let dir = self.args.target.join(bucket_dir_name(&source.bucket));
+            match export.export_bucket(source, &dir, &format!("{name}/")).await {
+                Err(failure) if !export.is_interrupted => {
+                    failed_buckets.push((name, failure.cause().to_owned()))
+                }
+                result => result?,
+            }
+        }
+        let folder::Export { mut totals, mut failures, .. } = export;
+        if self.args.all && self.extent == Extent::Complete {
+            for name in folder::other_exports(&self.args.target, &self.sources) {
+                totals.stale += 1;
+                failures.push((
+                    name,
+                    "its bucket doesn't exist: delete the folder, or move it away".to_owned(),
+                ));
+            }
+        }
+        drop(bar);
+        totals.seconds = self.started.elapsed().as_secs_f64();
+        self.note_if_empty(totals.objects + totals.skipped + totals.siblings + totals.failed);
+        let result = report(&totals, &failures, self.args.connection.json);
+        if failed_buckets.is_empty() {
+            return result;
+        }
+        files::report_failures(&failed_buckets);
+        let count = counted(failed_buckets.len() as u64, "bucket");
+        Err(Failure::new(format!("{count} could not be exported as a whole"))
+            .with_advice(RETRY_ADVICE))
     }
-    let result = report(&export.totals, &export.failures, args.connection.json);
-    if !failed_buckets.is_empty() {
-        return Err(failed_buckets_error(&failed_buckets));
-    }
-    let exit = result?;
-    coverage.check()?;
-    match list.filter(|list| !list.complete) {
-        Some(list) => Err(incomplete_error(&list.not_asked)),
-        None => Ok(exit),
+
+    fn note_if_empty(&self, objects: u64) {
+        if let (0, Some(bucket)) = (objects, &self.args.bucket) {
+            note_empty(bucket);
+        }
     }
 }
+
+const RETRY_ADVICE: &str = "see the reasons above; exporting again skips the files already written";
 
 fn note_file_like_target(args: &ExportArgs) {
     let extension = args.target.extension().unwrap_or_default();
@@ -100,54 +166,35 @@ fn note_file_like_target(args: &ExportArgs) {
     }
 }
 
-/// The error for buckets whose export failed, wholly or partly.
-fn failed_buckets_error(buckets: &[(String, Failure)]) -> Failure {
-    let reasons =
-        buckets.iter().map(|(bucket, failure)| (bucket.clone(), failure.cause().to_owned()));
-    files::report_failures(&reasons.collect::<Vec<_>>());
-    let count = counted(buckets.len() as u64, "bucket");
-    Failure::new(format!("{count} could not be exported as a whole"))
-        .with_advice("see the reasons above; exporting again skips the files already written")
-}
-
-fn report(totals: &Totals, failures: &[(String, String)], json: bool) -> CommandResult {
+fn report(totals: &folder::Totals, failures: &[(String, String)], json: bool) -> CommandResult {
     files::report_failures(failures);
     if json {
         output::json(totals)?;
     } else {
-        let Totals { objects, bytes, seconds, skipped, .. } = *totals;
+        let folder::Totals { objects, bytes, seconds, skipped, deleted, .. } = *totals;
         output::line(&files::copy_summary(objects, bytes, seconds, skipped))?;
+        if deleted > 0 {
+            output::line(&format!(
+                "{} deleted, since their objects are gone",
+                counted(deleted, "file")
+            ))?;
+        }
     }
-    if totals.deleted > 0 {
-        anstream::eprintln!(
-            "note: {} of earlier exports no longer exist, but their files are still here: delete the \
-             folder and export again, or an import brings them back",
-            counted(totals.deleted, "object")
-        );
-    }
-    if totals.overwritten > 0 {
-        anstream::eprintln!(
-            "warning: this export has overwritten {} of another bucket with the same keys: export that \
-             bucket again, into its own folder",
-            counted(totals.overwritten, "file")
-        );
-    }
-    if totals.unknown_expiry > 0 {
-        let objects = counted(totals.unknown_expiry, "object");
-        return Err(Failure::new(format!(
-            "the expiry of {objects} could not be read: imported from this folder, they would never expire"
+    let missing = counted(totals.failed + totals.siblings, "object");
+    let failure = Failure::new(format!("{missing} could not be exported"));
+    if totals.failed > 0 {
+        Err(failure.with_advice(RETRY_ADVICE))
+    } else if totals.siblings > 0 {
+        Err(failure
+            .with_advice("merge the siblings of these objects, and export again")
+            .with_exit(Exit::Siblings))
+    } else if totals.stale > 0 {
+        Err(Failure::new(format!(
+            "the folder has {} without an object",
+            counted(totals.stale, "file")
         ))
-        .with_advice("export again: files already written are skipped"));
+        .with_advice("delete those above, or export to a new folder"))
+    } else {
+        Ok(Exit::Success)
     }
-    if failures.is_empty() {
-        return Ok(Exit::Success);
-    }
-    let failure =
-        Failure::new(format!("{} could not be exported", counted(failures.len() as u64, "object")));
-    if totals.failed == 0 {
-        let failure = failure.with_advice("merge the siblings of these objects, and export again");
-        return Err(failure.with_exit(Exit::Siblings));
-    }
-    Err(failure
-        .with_advice("see the reasons above; exporting again skips the files already written"))
 }

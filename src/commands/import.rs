@@ -1,28 +1,37 @@
 //! `stator import`: imports files from a directory, JSON or CSV records, or Redis keys.
 
-mod folder;
 mod totals;
 
 use std::ffi::OsStr;
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{BufReader, Cursor, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use bytes::Bytes;
 use flate2::bufread::MultiGzDecoder;
-use stator_backup::import::{self, Address, Input, Layout, RdbOptions, Redis, Stream, Syntax};
-use stator_backup::{MARKER_FILE, is_rdb};
+use indicatif::ProgressBar;
+use stator_backup::import::dir::SourceDir;
+use stator_backup::import::{
+    self, Address, Import, Input, Layout, Quoting, RdbOptions, Redis, Stream, Syntax, Tolerance,
+};
+use stator_backup::{ImportJournals, MARKER_FILE, is_rdb};
 use stator_client::{Client, ClientError, Outcome};
 use stator_core::lifecycle::Databases;
 use stator_core::object::BucketName;
 use stator_core::quote::shell_path;
+use stator_remote::remote;
+use stator_tool::import::Mode;
 
 use crate::cli::{Format, ImportArgs};
 use crate::commands::files::{self, Bar};
-use crate::failure::{CommandResult, Failure};
+use crate::failure::{self, CommandResult, Exit, Failure};
+use crate::open_files;
+use crate::signals::StopSignals;
 
 const GZIP_MAGIC: &[u8] = &[0x1F, 0x8B];
+/// Enough to include the magic of a tar archive.
+const HEADER_BYTES: u64 = 265;
 
 /// The source of an import.
 enum Source {
@@ -34,7 +43,8 @@ enum Source {
 }
 
 pub(super) async fn run(args: ImportArgs) -> CommandResult {
-    let source = Source::detect(&args)?;
+    let file_progress = ProgressBar::hidden();
+    let source = Source::detect(&args, &file_progress)?;
     check_flags(&source, &args)?;
     let bucket = args.bucket.as_ref().map(|bucket| Bytes::copy_from_slice(bucket.as_bytes()));
     if let (Source::Rdb(_) | Source::Redis(_), Some(bucket)) = (&source, &bucket)
@@ -45,20 +55,17 @@ pub(super) async fn run(args: ImportArgs) -> CommandResult {
              strong.redis.0 to strong.redis.15"
         );
     }
-    let (source, bucket) = match (source, bucket) {
-        (Source::Folder, Some(bucket)) => return folder::run(args, bucket).await,
-        (source, bucket) => (source, bucket),
-    };
-    let client = args.connection.client().await?;
-    client.ready().await?;
     let tls = args.connection.certificates.read()?;
     let (path, encoding) = (args.source.clone(), args.encoding);
     let stream = match (source, bucket) {
+        (Source::Folder, Some(bucket)) => {
+            Stream::Folder { dir: SourceDir::scan(&path, &args.exclude)?, bucket }
+        }
         (Source::Text(input, syntax), bucket) => {
             Stream::Text { input, path, encoding, layout: layout(&args, bucket, syntax) }
         }
         (Source::Rdb(input), Some(bucket)) => {
-            let options = RdbOptions { bucket, db: args.db.unwrap_or(0), as_json: args.as_json };
+            let options = RdbOptions { bucket, db: args.db, as_json: args.as_json };
             Stream::Rdb { input, path, options }
         }
         (Source::Redis(address), Some(bucket)) => {
@@ -66,14 +73,49 @@ pub(super) async fn run(args: ImportArgs) -> CommandResult {
         }
         _ => return Err(Failure::usage("the bucket is missing")),
     };
+    let folder = if let Stream::Folder { dir, .. } = &stream { Some(dir.left_out()) } else { None };
+    let client = args.connection.admin_client().await?;
+    client.ready().await?;
     let client = args.connection.with_failover(client).await?;
     record_import(&client).await?;
-    let (totals, read_result) = import::run(client, args.jobs.get(), stream, Bar::new(None)).await;
-    if read_result.is_ok() || totals.read > 0 {
-        totals::report(&totals, args.connection.json)?;
+    if args.all {
+        // Each bucket has a journal.
+        open_files::raise_limit();
     }
-    read_result?;
-    totals::exit_status(&totals)
+    let signal = StopSignals::listen()?.first();
+    let stop = async {
+        Failure::new(format!("{}: the import is not complete", signal.await.unwrap_or("a signal")))
+            .with_advice("run the same import again: objects already stored are skipped")
+    };
+    let bar = Bar::for_file(file_progress);
+    let (totals, result) =
+        Box::pin(import::run(&remote(&client), options(&args), stream, &bar, stop)).await;
+    drop(bar);
+    if result.is_ok() || totals.read > 0 {
+        totals::report(&totals, folder, args.connection.json)?;
+    }
+    match (totals.check(), result) {
+        // Other objects have been named one by one.
+        (Err(of_objects), Err(of_source)) if !totals.left_out.is_empty() => {
+            failure::report(&of_objects);
+            Err(of_source)
+        }
+        (of_objects, of_source) => of_source.and(of_objects).map(|()| Exit::Success),
+    }
+}
+
+fn options(args: &ImportArgs) -> Import {
+    let mode = match (args.add, args.overwrite) {
+        (true, _) => Mode::Add,
+        (_, true) => Mode::Overwrite,
+        _ => Mode::Report,
+    };
+    Import {
+        jobs: args.jobs.get(),
+        mode,
+        tolerance: Tolerance { is_lenient: args.lenient, is_partial: args.partial },
+        journals: Box::new(ImportJournals::new(args.state_file.clone(), files::state_dir())),
+    }
 }
 
 /// Keeps removed nodes from handing over older objects. This is idempotent, so it is repeated at the next endpoint even
@@ -100,13 +142,21 @@ fn syntax(args: &ImportArgs, name: &Path) -> Option<Syntax> {
     if args.format == Some(Format::Jsonl) || is_json && args.separator.is_none() {
         return Some(Syntax::Json);
     }
-    let is_csv =
-        args.no_quotes || args.separator.is_some() || extension == "csv" || extension == "tsv";
-    is_csv.then_some(Syntax::Csv { separator: args.separator, has_quoting: !args.no_quotes })
+    let quoting = match args.escape {
+        Some(escape) => Quoting::Escaped(escape),
+        None if args.no_quotes => Quoting::None,
+        None => Quoting::Doubled,
+    };
+    let is_csv = quoting != Quoting::Doubled
+        || args.separator.is_some()
+        || extension == "csv"
+        || extension == "tsv";
+    is_csv.then_some(Syntax::Csv { separator: args.separator, quoting })
 }
 
 impl Source {
-    fn detect(args: &ImportArgs) -> Result<Self, Failure> {
+    /// `progress` counts the bytes that are read of a file.
+    fn detect(args: &ImportArgs, progress: &ProgressBar) -> Result<Self, Failure> {
         let path = &args.source;
         if let Some(address) = path.to_str().and_then(|text| Address::parse(text, args.db)) {
             return address.map(Self::Redis);
@@ -127,23 +177,31 @@ impl Source {
         let file: Box<dyn Read + Send> = if is_stdin {
             Box::new(std::io::stdin())
         } else {
-            Box::new(File::open(path).map_err(read_error)?)
+            let file = File::open(path).map_err(read_error)?;
+            if let Some(regular) = file.metadata().ok().filter(Metadata::is_file) {
+                progress.set_length(regular.len());
+            }
+            Box::new(progress.wrap_read(file))
         };
         let (mut header, mut input) = peek(file).map_err(read_error)?;
         let is_gzip = header.starts_with(GZIP_MAGIC);
         if is_gzip {
             (header, input) = peek(Box::new(MultiGzDecoder::new(input))).map_err(read_error)?;
         }
-        if let Some(program) = decompressor(&header) {
+        if let Some((kind, advice)) = archive(&header) {
+            return Err(Failure::usage(format!("{} is {kind}", path.display())).with_advice(advice));
+        }
+        if let Some((kind, program)) = decompressor(&header) {
             let name = shell_path(path);
             let command = if is_gzip {
                 format!("gunzip -c {name} | {program}")
             } else {
                 format!("{program} -c {name}")
             };
-            return Err(Failure::usage(format!("{} is compressed", path.display())).with_advice(
-                format!("unpack it on the way: `{command} | stator import BUCKET -`"),
-            ));
+            return Err(Failure::usage(format!("{} is compressed with {kind}", path.display()))
+                .with_advice(format!(
+                    "unpack it on the way: `{command} | stator import BUCKET -`"
+                )));
         }
         import::refuse_commands(path, &header)?;
         if is_rdb(&header) && args.format.is_none() {
@@ -183,7 +241,7 @@ impl Source {
 /// Returns the first bytes of an input, and the whole input.
 fn peek(mut input: Box<dyn Read + Send>) -> std::io::Result<(Vec<u8>, Input)> {
     let mut header = Vec::new();
-    input.by_ref().take(16).read_to_end(&mut header)?;
+    input.by_ref().take(HEADER_BYTES).read_to_end(&mut header)?;
     Ok((header.clone(), BufReader::new(Box::new(Cursor::new(header).chain(input)))))
 }
 
@@ -212,11 +270,27 @@ fn reject_mistaken_source(path: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The program that decompresses a file with this header, if it is compressed.
-fn decompressor(header: &[u8]) -> Option<&'static str> {
+/// The compression of a file with this header, if it has any, and the program that undoes it.
+fn decompressor(header: &[u8]) -> Option<(&'static str, &'static str)> {
     match header {
-        [0x1F, 0x8B, ..] => Some("gunzip"),
-        [0x28, 0xB5, 0x2F, 0xFD, ..] => Some("unzstd"),
+        [0x1F, 0x8B, ..] => Some(("gzip", "gunzip")),
+        [0x28, 0xB5, 0x2F, 0xFD, ..] => Some(("zstd", "unzstd")),
+        [b'B', b'Z', b'h', b'1'..=b'9', 0x31, 0x41, 0x59, 0x26, ..] => Some(("bzip2", "bunzip2")),
+        [0xFD, b'7', b'z', b'X', b'Z', 0, ..] => Some(("xz", "unxz")),
+        _ => None,
+    }
+}
+
+/// The kind of a file with this header, if it holds other files, and what to do with it.
+fn archive(header: &[u8]) -> Option<(&'static str, &'static str)> {
+    match (header, header.get(257..263)) {
+        ([b'P', b'K', 3, 4, ..], _) => {
+            Some(("a ZIP archive or a workbook", "unpack it, or save the sheet as CSV"))
+        }
+        ([0xD0, 0xCF, 0x11, 0xE0, ..], _) => Some(("a workbook", "save the sheet as CSV")),
+        (_, Some(b"ustar\0" | b"ustar ")) if header.contains(&0) => {
+            Some(("a tar archive", "unpack it, and import its file or its folder"))
+        }
         _ => None,
     }
 }
@@ -230,6 +304,8 @@ fn check_flags(source: &Source, args: &ImportArgs) -> Result<(), Failure> {
         ("--all", args.all && !is_text),
         ("--key-field", args.key_field.is_some() && !is_text),
         ("--encoding", args.encoding.is_some() && !is_text),
+        ("--lenient", args.lenient && !is_text),
+        ("--partial", args.partial && is_text),
         ("--db", args.db.is_some() && (is_folder || is_text)),
         ("--as-json", args.as_json && (is_folder || is_text)),
     ];

@@ -9,6 +9,8 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde_json::json;
 use stator_client::{ClientError, KeyEntry, KeyStream, KeysQuery, ObjectStream, StoredObject};
+use stator_remote::remote;
+use stator_tool::bucket::Bucket;
 
 use crate::cli::KeysArgs;
 use crate::commands::bucket::note_empty;
@@ -40,7 +42,8 @@ pub(super) async fn run(args: KeysArgs) -> CommandResult {
         && args.include.is_none()
         && [&prefix, &start, &end].into_iter().flatten().all(Bytes::is_empty);
     let query = KeysQuery { limit: args.limit, after: args.after, include: args.include };
-    let mut keys = args.connection.client().await?.keys(args.bucket.as_bytes(), query);
+    let client = args.connection.client().await?;
+    let mut keys = client.keys(args.bucket.as_bytes(), query);
     keys = prefix.into_iter().fold(keys, KeyStream::with_prefix);
     keys = start.into_iter().fold(keys, KeyStream::with_start);
     keys = end.into_iter().fold(keys, KeyStream::with_end);
@@ -73,6 +76,9 @@ pub(super) async fn run(args: KeysArgs) -> CommandResult {
                 |object| format!("{display_key}\t{}", watch::format_values(&object)),
             ))?;
         }
+    }
+    if key_count == 0 {
+        Bucket::find(&remote(&client), args.bucket.as_bytes()).await?;
     }
     if key_count == 0 && is_unfiltered {
         note_empty(&args.bucket);

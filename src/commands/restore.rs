@@ -3,20 +3,20 @@
 mod users;
 
 use std::os::unix::ffi::OsStrExt;
-use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use stator_backup::Target;
 use stator_client::human::counted;
 use stator_client::{Client, ObjectName};
 use stator_remote::{Http, remote};
-use stator_tool::backup::format::Backup;
+use stator_tool::backup::format::{Backup, Time};
 use stator_tool::cluster::Remote;
 use stator_tool::restore::{
-    self, Action, Restore, Selector, Totals, check_buckets, check_listable, check_options,
+    self, Action, RETRY_ADVICE, Restore, Totals, check_buckets, check_listable, check_options,
     describe_buckets, prepare, strong_replacements,
 };
+use stator_tool::selector::Selector;
 use stator_tool::writer::Writer;
 
 use self::users::Users;
@@ -25,38 +25,41 @@ use crate::commands::backup::target_options;
 use crate::commands::files::{self, Bar};
 use crate::failure::{CommandResult, Exit, Failure};
 use crate::key_format::format_key;
-use crate::output;
 use crate::signals::StopSignals;
-
-const RETRY_ADVICE: &str = "run it again: what was restored is kept";
+use crate::{output, prompt};
 
 pub(super) async fn run(mut args: RestoreArgs) -> CommandResult {
     let started = Instant::now();
     let target = Target::open(&args.target, target_options(&args.key, &args.connection)).await?;
-    let backup = target.find_backup(args.at).await?;
+    let (backup, skipped) = target.find_backup(args.at).await?;
     let time = backup.started_at();
     let parts: Vec<Selector> = args.only.iter().map(|text| Selector::parse(text)).collect();
     check_buckets(&backup, &parts)?;
     let into = args.into.as_ref().map(|name| Bytes::copy_from_slice(name.as_bytes()));
     check_options(&backup, &parts, into.as_ref(), args.delete)?;
+    if args.at.is_some() || !skipped.is_empty() {
+        announce(time, &skipped, &args)?;
+    }
     let (client, users) = connect(&mut args, &backup).await?;
     let mut bucket_renames = strong_replacements(&remote(&client), &backup, &parts).await?;
     bucket_renames.extend(parts.first().map(|part| part.bucket().clone()).zip(into));
     let cluster =
         Remote::new(Http::with_ring(client.clone(), args.connection.ring_client().await?));
-    let restore = Arc::new(Restore {
-        writer: Writer::new(if args.dry_run { cluster } else { cluster.with_confirmed_reads() }),
+    let restore = Restore {
+        writer: Writer::new(
+            if args.dry_run { cluster } else { cluster.with_confirmed_reads() },
+            args.jobs.get(),
+        ),
         overwrite: args.replace || args.delete,
         deletes: args.delete,
         adds_members: args.add_members,
-        jobs: args.jobs.get(),
         bucket_renames,
         dry_run: args.dry_run.then_some(if args.connection.json {
             print_json
         } else {
             print_action
         }),
-    });
+    };
     if args.delete {
         check_listable(&backup, &parts, &restore).await?;
     }
@@ -80,16 +83,17 @@ pub(super) async fn run(mut args: RestoreArgs) -> CommandResult {
     }
     drop_check?;
     totals.seconds = started.elapsed().as_secs_f64();
-    let result = report(&totals, &failures, &time.to_string(), &args);
+    report(&totals, &failures, &time.to_string(), &args)?;
+    let result = totals.check(&parts);
     if users.is_some() {
         anstream::eprintln!(
             "note: the backup's users, permissions and limits apply from now on, unless they were changed \
              or removed since"
         );
     }
-    if !differences.errors.is_empty() {
+    if let Err(failure) = differences.check() {
         warn(result.err());
-        return Err(Failure::new(differences.errors.join("; ")));
+        return Err(failure);
     }
     let is_absent = |part: &&Selector| !part.has_matched();
     let absent: Vec<String> = parts.iter().filter(is_absent).map(Selector::to_string).collect();
@@ -100,7 +104,34 @@ pub(super) async fn run(mut args: RestoreArgs) -> CommandResult {
         return Err(Failure::usage(message)
             .with_advice(format!("{hint}it has {}", describe_buckets(&backup))));
     }
-    result
+    result?;
+    if args.at != Some(time) {
+        backup.check().map_err(|failure| {
+            failure
+                .with_advice(format!("all that it has is restored; --at {time} accepts its gaps"))
+        })?;
+    }
+    Ok(Exit::Success)
+}
+
+/// Names a backup that may be older than the user expects, and asks before it deletes anything.
+fn announce(time: Time, skipped: &[Time], args: &RestoreArgs) -> Result<(), Failure> {
+    let age = Time::from_system_time(SystemTime::now()).seconds_since(time);
+    let backup = format!(
+        "the backup of {time}, which is {} old",
+        humantime::format_duration(Duration::from_secs(age))
+    );
+    anstream::eprintln!("note: restoring {backup}");
+    if let Some(newest) = skipped.first() {
+        anstream::eprintln!(
+            "note: all later backups have gaps; for the newest of them, add --at {newest}"
+        );
+    }
+    if args.delete && !args.yes && !args.dry_run {
+        let warning = format!("this undoes every write since {backup}, for good");
+        prompt::confirm(&warning, "the word delete", "delete", "restored")?;
+    }
+    Ok(())
 }
 
 /// Connects to the cluster, and protects it if it has no users. Also returns the users to restore, if any.
@@ -160,7 +191,7 @@ fn report(
     failures: &[(String, String)],
     time: &str,
     args: &RestoreArgs,
-) -> CommandResult {
+) -> Result<(), Failure> {
     files::report_failures(failures);
     if args.connection.json {
         output::json(totals)?;
@@ -198,25 +229,5 @@ fn report(
         }
         files::report_newest_only(totals.newest_only)?;
     }
-    if failures.is_empty() {
-        return Ok(Exit::Success);
-    }
-    let count = counted(totals.failed + totals.damaged, "object");
-    if failures.len() as u64 == totals.failed {
-        return Err(Failure::new(format!("{count} could not be restored"))
-            .with_advice(format!("fix the errors above, and {RETRY_ADVICE}")));
-    }
-    // An unreadable pack's buckets are unknown, so for a partial restore the count is an upper bound.
-    let qualifier = if args.only.is_empty() { "" } else { "up to " };
-    if let Some(failure) = &totals.unreadable {
-        let advice = failure.advice().unwrap_or("fix the errors above");
-        return Err(Failure::new(format!(
-            "{qualifier}{count} could not be restored: packs can't be read"
-        ))
-        .with_advice(format!("{advice}; then {RETRY_ADVICE}")));
-    }
-    Err(Failure::new(format!("{qualifier}{count} could not be restored: the backup is damaged"))
-        .with_advice(
-            "find an intact one with `stator backup verify`, and restore the rest with --at",
-        ))
+    Ok(())
 }

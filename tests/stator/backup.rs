@@ -122,21 +122,22 @@ fn backup_with_one_node_down_restores_everything() {
     assert_eq!(carts(&other)[&5], before[&5]);
 }
 
-/// A leaf can become empty when its last tombstone is collected. Backing up a different cluster has the same
-/// effect.
+/// A leaf can become empty when its last tombstone is collected. An accepted loss has the same effect.
 #[test]
 fn incremental_backup_drops_emptied_leaves() {
-    let (dir, node) = Node::standalone(&[]);
+    let (dir, mut node) = Node::standalone(&[]);
     let target = dir.path().join("target").to_str().expect("plain").to_owned();
     (0..20).for_each(|key| put(&node, path(key), "old"));
     for _ in 0..2 {
         assert_eq!(stderr(&node.cli(&["backup", &target])), "");
     }
-    let (_dir, other) = Node::standalone(&[]);
-    put(&other, path(20), "new");
-    let output = other.cli(&["backup", &target, "--json"]);
-    assert_eq!(json(&output)["objects"], 1);
-    assert!(stderr(&output).contains("another cluster"), "{}", stderr(&output));
+    node.stop();
+    node.lose_store();
+    assert_success(&node.run_line("accept-loss --data n1"));
+    node.start(&[]);
+    node.wait_ready();
+    put(&node, path(20), "new");
+    assert_eq!(json(&node.cli(&["backup", &target, "--json"]))["objects"], 1);
 }
 
 /// The backup must fail, because the two dead owners may hold the only copies of a write.

@@ -188,8 +188,7 @@ fn restore_names_differences() {
     ok(&live, "put redis.0 mine v");
     let output = cli(&live, &format!("restore {target}"));
     assert_eq!(output.status.code(), Some(1));
-    for text in
-        ["carts had n=5", "conflicts=lww", "bucket set logins ttl=3600", "make-strong redis.0"]
+    for text in ["carts had n=5", "conflicts=lww", "set logins to ttl=3600", "make-strong redis.0"]
     {
         assert!(stderr(&output).contains(text), "{}", stderr(&output));
     }
@@ -204,7 +203,8 @@ fn restore_names_differences() {
     let mut narrow = live.cli_command(&["restore", &target, "logins", "--delete"]);
     narrow.env("STATOR_TOKEN", token.trim());
     assert!(stderr(&run(narrow)).contains("only some keys of logins"));
-    ok(&live, &format!("restore {target} logins --delete"));
+    let rollback = cli(&live, &format!("restore {target} logins --delete"));
+    crate::harness::assert_exit(&rollback, 1, &["conflicts=lww"]);
     assert_eq!(json(&cli(&live, "bucket get logins --json"))["ttl"], 3600);
 }
 

@@ -8,7 +8,9 @@ use std::process::Stdio;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::harness::{Cluster, Node, Request, assert_success, json, stderr, stdout, wait_until};
+use crate::harness::{
+    Cluster, Node, Request, assert_exit, assert_success, json, stderr, stdout, wait_until,
+};
 
 /// Reads every file under `dir`, keyed by relative path.
 fn read_tree(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
@@ -80,7 +82,8 @@ fn tree_with_odd_names_round_trips() {
         (source_dir.to_str().expect("plain"), export_dir.to_str().expect("plain"));
     let files = read_tree(&source_dir);
 
-    let first = run_for_totals(n1, &["import", "tree", source], 0);
+    // The link is a gap, unless the user accepts it.
+    let first = run_for_totals(n1, &["import", "tree", source], 1);
     assert_eq!(first["objects"], files.len());
     assert_eq!(first["symlinks"].as_u64(), Some(1));
     let export = run_for_totals(n2, &["export", "tree", target], 0);
@@ -88,13 +91,13 @@ fn tree_with_odd_names_round_trips() {
     assert!(read_objects(&export_dir) == files, "the exported tree differs");
 
     // Rerunning an import or export copies only the changes.
-    let rerun = run_for_totals(n3, &["import", "tree", source], 0);
+    let rerun = run_for_totals(n3, &["import", "tree", source, "--partial"], 0);
     assert_eq!(
         (rerun["objects"].as_u64(), rerun["skipped"].as_u64()),
         (Some(0), Some(files.len() as u64))
     );
     write(&source_dir, b"empty", b"no more");
-    let changed = run_for_totals(n1, &["import", "tree", source], 0);
+    let changed = run_for_totals(n1, &["import", "tree", source, "--partial"], 0);
     assert_eq!(changed["objects"].as_u64(), Some(1));
     let export = run_for_totals(n3, &["export", "tree", target], 0);
     assert_eq!(export["objects"].as_u64(), Some(1));
@@ -153,7 +156,7 @@ fn import_continues_past_oversized_files() {
     let message = stderr(&first);
     assert!(message.contains("large.bin: ") && message.contains("huge.img: "), "{message}");
     assert!(
-        message.contains("2 of the files could not be stored") && message.contains("--exclude"),
+        message.contains("2 objects could not be stored") && message.contains("--exclude"),
         "{message}"
     );
     let args = [&import[..], &["--exclude", "*.bin", "--exclude", "/huge.img"]].concat();
@@ -205,7 +208,7 @@ fn interrupted_export_writes_manifest() {
         "an import would revive it"
     );
     let import = run_for_totals(&node, &["import", "copy", export_dir.to_str().expect("plain")], 0);
-    assert_eq!(import["objects"].as_u64(), Some(200));
+    assert_eq!(import["objects"].as_u64(), Some(199));
 }
 
 #[test]
@@ -269,19 +272,17 @@ fn export_continues_past_failed_bucket() {
 }
 
 #[test]
-fn misspelt_bucket_gets_note() {
+fn misspelt_bucket_is_an_error() {
     let (dir, node) = Node::standalone(&[]);
     assert_success(&node.cli(&["put", "profiles", "mia", "x"]));
-    let export_dir = dir.path().join("to");
-    for command in
-        [&["export", "proflies", export_dir.to_str().expect("plain")][..], &["keys", "proflies"]]
-    {
-        let output = node.cli(command);
-        assert_success(&output);
-        let message = stderr(&output);
-        assert!(message.contains("nothing is stored in the bucket proflies"), "{message}");
-        assert!(message.contains("stator bucket list"), "{message}");
+    for line in ["export proflies to", "keys proflies", "du proflies"] {
+        assert_exit(
+            &node.run_line(line),
+            1,
+            &["there is no bucket proflies", "stator bucket list"],
+        );
     }
+    assert!(!dir.path().join("to").exists());
     assert_eq!(stderr(&node.cli(&["keys", "profiles"])), "");
 }
 
@@ -310,7 +311,7 @@ fn round_trip_keeps_expiry_type_and_metadata() {
     assert_success(&n1.cli(&["put", "exported", "short", "b", "--ttl", "15"]));
     assert_success(&n1.cli(&["put", "exported", "plain", "c"]));
     let export = run_for_totals(n2, &["export", "exported", path], 0);
-    assert_eq!(export["unknown_expiry"].as_u64(), Some(0), "{export}");
+    assert_eq!(export["objects"].as_u64(), Some(3), "{export}");
     let manifest =
         read_tree(&export_dir).remove(Path::new(".stator-manifest.jsonl")).expect("a manifest");
     assert_eq!(String::from_utf8_lossy(&manifest).lines().count(), 3);
@@ -334,12 +335,12 @@ fn round_trip_keeps_expiry_type_and_metadata() {
     };
     assert!(has_expiry("long") && !has_expiry("plain"));
 
-    // Both commands can be rerun. An expired object stays in the manifest as long as its file exists.
+    // Both commands can be rerun. The expired object then loses its file.
     let rerun = run_for_totals(n1, &["import", "imported", path], 0);
     assert_eq!(rerun["skipped"].as_u64(), Some(2), "{rerun}");
     let rerun = run_for_totals(n1, &["export", "exported", path], 0);
-    assert_eq!(rerun["skipped"].as_u64(), Some(2), "{rerun}");
-    assert_eq!(read_tree(&export_dir)[Path::new(".stator-manifest.jsonl")], manifest);
+    assert_eq!(["skipped", "deleted"].map(|name| rerun[name].as_u64()), [Some(2), Some(1)]);
+    assert!(!export_dir.join("short").exists());
 }
 
 /// The import must set the properties, because a bucket's conflict rule can't be changed once it has objects.
@@ -363,7 +364,7 @@ fn change_detection_ignores_stale_digest_metadata() {
     let (dir, node) = Node::standalone(&[]);
     let (source_dir, export_dir) = (dir.path().join("from"), dir.path().join("to"));
     write(&source_dir, b"a", b"old");
-    let import = ["import", "b", source_dir.to_str().expect("plain")];
+    let import = ["import", "b", source_dir.to_str().expect("plain"), "--overwrite"];
     let export = ["export", "b", export_dir.to_str().expect("plain")];
     run_for_totals(&node, &import, 0);
     run_for_totals(&node, &export, 0);
@@ -378,7 +379,7 @@ fn change_detection_ignores_stale_digest_metadata() {
 }
 
 #[test]
-fn two_buckets_can_share_export_dir() {
+fn two_buckets_share_an_export_dir_but_no_file() {
     let (dir, node) = Node::standalone(&[]);
     assert_success(&node.cli(&["bucket", "set", "pages", "conflicts=lww"]));
     for (bucket, key) in
@@ -390,15 +391,15 @@ fn two_buckets_can_share_export_dir() {
     let export = |bucket| {
         let output = node.cli(&["export", bucket, site.to_str().expect("plain"), "--json"]);
         let totals = json(&output);
-        (["objects", "deleted", "overwritten"].map(|name| totals[name].clone()), stderr(&output))
+        (["objects", "deleted", "failed"].map(|name| totals[name].clone()), stderr(&output))
     };
     export("pages");
     let (totals, notes) = export("images");
-    assert_eq!(totals, [2, 0, 1]);
+    assert_eq!(totals, [1, 0, 1]);
     assert!(notes.contains("also has the export of the bucket pages"), "{notes}");
-    assert!(notes.contains("overwritten 1 file of another bucket"), "{notes}");
-    assert_eq!(export("images").0, [0, 0, 0]);
-    assert_eq!(export("pages").0, [1, 0, 1]);
+    assert!(notes.contains("both: another bucket's export has this file"), "{notes}");
+    assert_eq!(export("images").0, [0, 0, 1]);
+    assert_eq!(export("pages").0, [0, 0, 0]);
     let files = [("both", "pages"), ("index", "pages"), ("logo", "images")];
     assert_eq!(
         read_objects(&site),

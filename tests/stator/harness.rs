@@ -129,6 +129,14 @@ pub(crate) fn assert_success(output: &Output) -> String {
     stdout(output)
 }
 
+/// Asserts a command's exit status, and that its stderr has each of `phrases`.
+#[track_caller]
+pub(crate) fn assert_exit(output: &Output, status: i32, phrases: &[&str]) {
+    let errors = stderr(output);
+    assert_eq!(output.status.code(), Some(status), "{errors}");
+    assert!(phrases.iter().all(|phrase| errors.contains(phrase)), "{phrases:?}: {errors}");
+}
+
 /// Parses a command's stdout as JSON.
 pub(crate) fn json(output: &Output) -> Value {
     let parsed = serde_json::from_slice(&output.stdout);

@@ -69,10 +69,13 @@ fn round_trip_preserves_siblings_and_metadata() {
     let with_metadata = old.iter().find(|line| line["key"] == "described").expect("it is there");
     assert!(with_metadata["expires_at"].is_string() && with_metadata["meta"]["user"] == "mia");
 
-    // Importing again restores the old values of changed objects, without adding siblings.
+    // With `--overwrite`, it restores the old values of changed objects, without adding siblings.
     assert_success(&n2.cli(&["put", "new", "described", "changed"]));
     assert_success(&n2.cli(&["delete", "new", "cart"]));
-    assert_eq!(run_for_totals(n3, &["import", "new", file], 0)[..2], [Some(2), Some(5)]);
+    assert_eq!(
+        run_for_totals(n3, &["import", "new", file, "--overwrite"], 0)[..2],
+        [Some(2), Some(5)]
+    );
     assert_eq!(export_lines(n1, "new"), old);
 
     // A last-write-wins bucket keeps the newest sibling, and importing again is still a no-op.
@@ -119,6 +122,8 @@ fn import_reports_bad_lines_and_continues() {
     let line = "\u{feff}{\"key\":\"sky\",\"value\":\"blue\"}\r\n";
     let utf_16: Vec<u8> = line.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let import = node.cli_with_stdin(&["import", "b", "-"], &utf_16);
+    assert!(stderr(&import).contains("failed: line 1: \"value\" is base64"), "{}", stderr(&import));
+    let import = node.cli_with_stdin(&["import", "b", "-", "--lenient"], &utf_16);
     assert!(assert_success(&import).contains("1 warning"));
     assert!(
         stderr(&import).contains("warning: line 1: \"value\" is base64"),
@@ -130,8 +135,10 @@ fn import_reports_bad_lines_and_continues() {
     for ttl in [3600, u64::MAX] {
         let line = format!(r#"{{"key":"far","text":"x","ttl":{ttl}}}"#);
         assert!(
-            assert_success(&node.cli_with_stdin(&["import", "b", "-"], line.as_bytes()))
-                .contains("1 object,")
+            assert_success(
+                &node.cli_with_stdin(&["import", "b", "-", "--lenient"], line.as_bytes())
+            )
+            .contains("1 object,")
         );
     }
 }
@@ -154,7 +161,7 @@ fn all_buckets_round_trip_through_one_file() {
     for bucket in ["carts", "a/b", "strong.jobs"] {
         assert_success(&node.cli(&["delete", bucket, "key"]));
     }
-    assert_eq!(run_for_totals(&node, &["import", "--all", file], 0)[0], Some(3));
+    assert_eq!(run_for_totals(&node, &["import", "--all", file, "--overwrite"], 0)[0], Some(3));
     assert_eq!(assert_success(&node.cli(&["get", "a/b", "key"])), "a%2Fb");
 }
 
@@ -205,7 +212,7 @@ fn import_fails_if_its_bucket_is_dropped() {
     let mut command = node.cli_command(&["import", "goods", "-"]);
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut import = command.spawn().expect("the binary was built");
-    let line = format!("{{\"key\":\"a\",\"value\":\"{}\"}}\n", "v".repeat(1_000));
+    let line = format!("{{\"key\":\"a\",\"text\":\"{}\"}}\n", "v".repeat(1_000));
     wait_until("an object is imported", || {
         import.stdin.as_mut()?.write_all(line.repeat(16).as_bytes()).expect("the import reads");
         (node.send(&Request::get("/v1/kv/goods/a")).status == 200).then_some(())

@@ -21,6 +21,10 @@ fn keys(node: &Node, bucket: &str) -> String {
     assert_success(&node.cli(&["keys", bucket, ""])).replace('\n', " ")
 }
 
+fn is_dropped(node: &Node, bucket: &str) -> bool {
+    stderr(&node.cli(&["keys", bucket])).contains("there is no bucket")
+}
+
 fn status(node: &Node, name: &str) -> u16 {
     node.send(&Request::get(format!("/v1/kv/{name}"))).status
 }
@@ -221,7 +225,7 @@ fn bucket_copy_overrides_properties_and_follows_changes() {
     wait_until("the delete arrives", || (keys(&node, "carts2") == "alice carol ").then_some(()));
     assert_success(&node.cli(&["bucket", "drop", "carts2", "--yes"]));
     let status = wait_until("the copy stops", || follower.try_wait().expect("the process is ours"));
-    assert_eq!((status.code(), keys(&node, "carts2")), (Some(1), String::new()));
+    assert_eq!((status.code(), is_dropped(&node, "carts2")), (Some(1), true));
 }
 
 #[test]
@@ -335,8 +339,9 @@ fn copy_checks_repairs_without_monitor_permission() {
     let request = Request::get("/v1/members?repairs=true")
         .header("Authorization", &format!("Bearer {token}"));
     wait_until("the node has counted its hints", || {
-        (node.send(&request).json()["repairs"] == json!({ "pending": [], "unknown": [] }))
-            .then_some(())
+        (node.send(&request).json()["repairs"]
+            == json!({ "pending": [], "unknown": [], "has_lost_partitions": false }))
+        .then_some(())
     });
     let mut copy = node.cli_command(&["bucket", "copy", "old", "new"]);
     copy.env("STATOR_TOKEN", token);
@@ -464,7 +469,7 @@ fn console_lists_in_key_order_and_confirms_deletes() {
         (post("action=delete&prefix=a&confirm=a"), keys(&node, "carts")),
         (303, "b ".to_owned())
     );
-    assert_eq!((post("action=drop&confirm=carts"), keys(&node, "carts")), (303, String::new()));
+    assert_eq!((post("action=drop&confirm=carts"), is_dropped(&node, "carts")), (303, true));
 }
 
 #[test]
@@ -493,4 +498,20 @@ fn subscriber_gets_error_when_its_database_becomes_strong() {
         node.cli(&["bucket", "make-strong", "0"]).status.success().then_some(())
     });
     assert!(subscriber.reply().ends_with("subscribe again"));
+}
+
+#[test]
+fn copy_names_the_users_who_lack_permissions_on_its_target() {
+    let (_dir, node) = Node::standalone(&[]);
+    put(&node, "carts/ann", "milk");
+    let token =
+        assert_success(&node.run_line("user add boss --token --grant cluster --grant all:*"));
+    let run_as_boss = |line: &str| {
+        let mut command = node.cli_command(&line.split(' ').collect::<Vec<_>>());
+        command.env("STATOR_TOKEN", token.trim());
+        crate::harness::run(command)
+    };
+    assert_success(&run_as_boss("user add shop --token --grant read,write:carts"));
+    let copy = run_as_boss("bucket copy carts carts-2");
+    crate::harness::assert_exit(&copy, 0, &["that they have on the source: shop."]);
 }

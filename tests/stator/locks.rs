@@ -152,15 +152,12 @@ fn strong_databases_flag_makes_all_databases_strong() {
     assert_eq!((response.status, response.body.as_slice()), (200, b"1".as_slice()));
 }
 
-fn run_line(node: &Node, line: &str) -> Output {
-    node.cli(&line.split(' ').collect::<Vec<_>>())
-}
-
 #[test]
 fn lock_command_runs_job_under_lock() {
     let cluster = Cluster::shared();
     let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
-    let lock = |node, command: &str| run_line(node, &format!("lock strong.jobs report {command}"));
+    let lock =
+        |node: &Node, command: &str| node.run_line(&format!("lock strong.jobs report {command}"));
     let token = |output: &Output| -> u64 { stdout(output).trim().parse().expect("a number") };
     let first = token(&lock(n1, "-- printenv STATOR_FENCE"));
     assert_eq!(lock(n2, "-- false").status.code(), Some(1), "the job's exit code");
@@ -185,7 +182,7 @@ fn lock_command_runs_job_under_lock() {
     assert_eq!(holder.wait().expect("it ends").code(), Some(128 + 15));
     assert_eq!(n1.send(&Request::get(path)).status, 404, "the lock is free");
 
-    let output = run_line(n1, "lock jobs report -- true");
+    let output = n1.run_line("lock jobs report -- true");
     assert_eq!(output.status.code(), Some(2));
     assert!(stderr(&output).contains("strong.jobs"), "{}", stderr(&output));
 }
@@ -252,17 +249,17 @@ fn lock_is_lost_when_renewal_fails() {
 fn cli_supports_conditional_writes() {
     let cluster = Cluster::shared();
     let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
-    let exit_code = |node, line: &str| run_line(node, line).status.code();
-    assert_eq!(assert_success(&run_line(n1, "add strong.cli visits")), "1\n");
-    assert_eq!(assert_success(&run_line(n2, "add strong.cli visits -5")), "-4\n");
-    let first = run_line(n1, "put strong.cli leader n1 --if-absent --json");
+    let exit_code = |node: &Node, line: &str| node.run_line(line).status.code();
+    assert_eq!(assert_success(&n1.run_line("add strong.cli visits")), "1\n");
+    assert_eq!(assert_success(&n2.run_line("add strong.cli visits -5")), "-4\n");
+    let first = n1.run_line("put strong.cli leader n1 --if-absent --json");
     let version = assert_success(&first).trim().replace(|c: char| !c.is_ascii_digit(), "");
     assert_eq!(exit_code(n2, "put strong.cli leader n2 --if-absent"), Some(6));
     let replace = format!("put strong.cli leader n3 --if-version {version}");
     assert_eq!(exit_code(n3, &replace), Some(0));
     assert_eq!(exit_code(n3, &replace), Some(6), "it has changed since");
     assert_eq!(exit_code(n1, &format!("delete strong.cli leader --if-version {version}")), Some(6));
-    assert_eq!(assert_success(&run_line(n2, "get strong.cli leader")), "n3");
+    assert_eq!(assert_success(&n2.run_line("get strong.cli leader")), "n3");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -99,7 +99,7 @@ fn import_into_full_bucket_suggests_raising_limit() {
     ];
     // Run the imports concurrently, since each retries for several seconds.
     let imports = sources.map(|[bucket, source]| {
-        let command = node.cli_command(&["import", bucket, source]);
+        let command = node.cli_command(&["import", bucket, source, "--add"]);
         std::thread::spawn(|| run(command))
     });
     for import in imports {
@@ -150,5 +150,8 @@ fn denied_import_suggests_grant() {
     let (errors, totals) = (stderr(&import), json(&import));
     assert_eq!(import.status.code(), Some(1), "{errors}");
     assert_eq!((&totals["objects"], &totals["denied"]), (&1.into(), &1.into()), "{errors}");
-    assert!(errors.contains("line 3") && errors.contains("--grant read,write,delete:"), "{errors}");
+    assert!(
+        errors.contains("line 3") && errors.contains("--grant read,write,delete,list:"),
+        "{errors}"
+    );
 }

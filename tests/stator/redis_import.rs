@@ -32,7 +32,7 @@ fn rdb_import_keeps_types_and_expiry_and_reports_lists() {
     let session = node.send(&Request::get("/v1/kv/redis.0/session"));
     assert_eq!(session.header("stator-expires").as_deref(), Some("2100-01-01T00:00:00.000Z"));
 
-    let as_json = ["import", "redis.0", &rdb_path(), "--as-json", "--json"];
+    let as_json = ["import", "redis.0", &rdb_path(), "--db", "0", "--as-json", "--json"];
     let totals = json(&node.cli(&as_json));
     assert_eq!((&totals["objects"], &totals["skipped"]), (&3.into(), &9.into()), "{totals}");
     let hash = node.send(&Request::get("/v1/kv/redis.0/hash"));

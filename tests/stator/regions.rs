@@ -112,7 +112,8 @@ fn changes_that_seem_done_still_need_the_other_region() {
     assert_success(&eu.cli(&["put", "orders", "1", "apple"]));
     assert_success(&eu.cli(&["backup", &backup]));
     assert_success(&eu.cli(&["export", "orders", &lines]));
-    let tools: [&[&str]; 2] = [&["restore", &backup, "orders"], &["import", "orders", &lines]];
+    let tools: [&[&str]; 2] =
+        [&["restore", &backup, "orders"], &["import", "orders", &lines, "--overwrite"]];
     for tool in tools {
         assert_success(&eu.cli(tool));
     }
@@ -303,7 +304,7 @@ fn lost_region_is_reported_and_removed() {
     let (_dir, single) = Node::standalone(&[]);
     let output = single.cli(&["restore", &backup]);
     assert!(
-        output.status.success() && stderr(&output).contains("orders had region_confirms=2"),
+        output.status.code() == Some(1) && stderr(&output).contains("orders had region_confirms=2"),
         "{}",
         stderr(&output)
     );

@@ -121,7 +121,7 @@ fn ignored_deletes_are_named_and_hold_back_renewal() {
     remove_third_node(node);
 
     let output = node.cli(&["cluster", "rescue", "--data", data]);
-    assert_success(&output);
+    assert_eq!(output.status.code(), Some(1));
     let expected = [
         "not deleted: redis.0/cart, member a:",
         "not deleted: redis.0/session:",
@@ -133,7 +133,8 @@ fn ignored_deletes_are_named_and_hold_back_renewal() {
     assert_eq!(redis.command("PEXPIRETIME cart"), ":4102444800000");
     assert_eq!(redis.command("GET session"), "v");
     // A collection round may have come first, and made the swap doubtful.
-    assert_success(&node.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]));
+    let output = node.cli(&["cluster", "rescue", "--data", data, "--with-doubtful"]);
+    crate::harness::assert_exit(&output, 1, &["not applied"]);
     assert_eq!(redis.command("SMEMBERS swapped"), "[new]");
     assert_eq!(redis.command("TTL swapped"), ":-1");
     assert_eq!(redis.command("SMEMBERS emptied"), "[old]");

@@ -15,7 +15,7 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use self::mock::{Mock, Response};
-use crate::harness::{Node, Request, assert_success, run, stator, stderr, wait_until};
+use crate::harness::{Node, Request, assert_exit, assert_success, run, stator, stderr, wait_until};
 
 const TARGET: &str = "s3://bucket/shop";
 const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "secret")];
@@ -52,13 +52,6 @@ fn put(node: &Node, value: &str) {
     let put = Request::put("/v1/kv/carts/a", value);
     let put = if current.status == 200 { put.context(&current) } else { put };
     assert_eq!(node.send(&put).status, 204);
-}
-
-#[track_caller]
-fn assert_exit(output: &Output, status: i32, phrases: &[&str]) {
-    let errors = stderr(output);
-    assert_eq!(output.status.code(), Some(status), "{errors}");
-    assert!(phrases.iter().all(|phrase| errors.contains(phrase)), "{phrases:?}: {errors}");
 }
 
 #[test]
@@ -301,4 +294,28 @@ fn private_ca_is_trusted_only_if_configured() {
     let key = format!("{tls_dir}/localhost-key.pem");
     let output = list(&store, &[KEYS[0], KEYS[1], ("AWS_CA_BUNDLE", &key)]);
     assert_exit(&output, 2, &["(AWS_CA_BUNDLE) can't be used"]);
+}
+
+#[test]
+fn uploads_have_a_checksum_and_expired_keys_are_read_again() {
+    let (dir, node) = Node::standalone(&[]);
+    let store = Mock::start();
+    put(&node, "apple");
+    let profile = dir.path().join("credentials");
+    let keys = |id| format!("[default]\naws_access_key_id={id}\naws_secret_access_key=s\n");
+    std::fs::write(&profile, keys("old")).expect("writable");
+    let path = profile.display().to_string();
+    store.intercept(move |request| {
+        let is_old = request.header("authorization").contains("Credential=old/");
+        (is_old && request.matches("PUT", "/packs/")).then(|| {
+            std::fs::write(&profile, keys("new")).expect("writable");
+            Response::error(400, "ExpiredToken", "The provided token has expired")
+        })
+    });
+    let variables = [("AWS_SHARED_CREDENTIALS_FILE", &*path)];
+    assert_success(&run(with_store(node.cli_command(&["backup", TARGET]), &store, &variables)));
+    let state = store.state();
+    let mut uploads = state.requests.iter().filter(|request| request.method == "PUT");
+    assert!(uploads.all(|request| request.header("content-md5").len() == 24));
+    assert!(state.files.keys().any(|name| name.contains("/packs/")));
 }

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::harness::{Cluster, Redis, Request, Response, wait_until};
+use crate::harness::{Cluster, Redis, Request, Response, json_lines, wait_until};
 
 /// Generates a version 7 UUID, which encodes when the request was first sent.
 fn idempotency_key() -> String {
@@ -235,4 +235,27 @@ fn requests_that_version_0_1_accepted_still_work() {
     }
     let reply = Redis::connect(&node.resp).command(&format!("SCRIPT EXISTS{}", " a".repeat(2_000)));
     assert_eq!(reply.matches(":0").count(), 2_000);
+}
+
+#[test]
+fn puts_of_a_batch_have_their_own_conditions() {
+    let node = &Cluster::shared().nodes[0];
+    let put = |text: &str, version: u64, fence: u64| {
+        serde_json::json!({
+            "op": "put", "bucket": "strong.batches", "key": "k",
+            "text": text, "if_version": version, "fence": fence,
+        })
+    };
+    let send = |puts: [serde_json::Value; 2]| {
+        let body = puts.map(|put| put.to_string()).join("\n");
+        let batch =
+            Request::new("POST", "/v1/batch").header("Content-Type", "application/x-ndjson");
+        let results = json_lines(&node.send(&batch.body(body)));
+        [0, 1].map(|index| results[index]["status"].as_u64().expect("a status"))
+    };
+    let get = || node.send(&Request::get("/v1/kv/strong.batches/k"));
+    assert_eq!(send([put("first", 0, 5), put("second", 0, 5)]), [204, 412]);
+    let current = version(&get());
+    assert_eq!(send([put("fenced", current, 4), put("third", current, 6)]), [412, 204]);
+    assert_eq!(get().body, b"third");
 }

@@ -112,7 +112,7 @@ fn bucket_permissions_suffice_for_bucket_commands() {
         &["get", "things", "one"],
         &["keys", "things"],
         &["export", "things", export_dir],
-        &["import", "things", export_dir],
+        &["import", "things", export_dir, "--overwrite"],
         &["bucket", "set", "things", "ttl=1h"],
         &["add", "strong.locks", "holders"],
         &["lock", "strong.locks", "door", "--", "true"],

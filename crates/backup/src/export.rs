@@ -1,6 +1,6 @@
 //! Exports a bucket's objects as files, using each key as a path. See [`lines`] for JSON Lines exports.
 //!
-//! An export is parallel and resumable: objects that match the last export's manifest are skipped. Keys that
+//! Files that already have their object's value are left alone, and those of erased objects are deleted. Keys that
 //! aren't valid paths under the directory are reported and skipped, as are objects with siblings, which only
 //! the application can merge. Metadata that a file can't hold goes into the manifest, and the bucket's
 //! properties into a separate file. A signal stops the export early, with a manifest of the files written so
@@ -11,24 +11,17 @@ pub mod lines;
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::Arc;
-use std::time::SystemTime;
+use std::pin::pin;
 
 use bytes::Bytes;
-use futures_util::Stream;
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt};
 use serde::Serialize;
-use stator_client::{
-    Client, ClientError, Expiry, Fetched, Head, KeysQuery, Object, ObjectName, RequestOptions,
-    human,
-};
+use stator_client::{StoredObject, StoredValue};
 use stator_core::object::BucketName;
-use stator_remote::{Machine, remote};
-use stator_tool::bucket::Bucket;
-use stator_tool::cluster::retry;
+use stator_tool::cluster::Remote;
+use stator_tool::export::{Extent, Source};
 use stator_tool::failure::Failure;
 use stator_tool::keys::format_key;
-use stator_tool::owners::Owners;
 use stator_tool::progress::Progress;
 use tokio::sync::oneshot;
 
@@ -48,29 +41,21 @@ pub struct Totals {
     /// Keys with several values.
     pub siblings: u64,
     pub failed: u64,
-    /// Files from the previous export whose objects no longer exist.
+    /// Files from the previous export that were deleted, since their objects were.
     pub deleted: u64,
-    /// Exported objects whose expiry could not be determined and is therefore missing from the manifest.
-    pub unknown_expiry: u64,
-    /// Overwritten files that belonged to another bucket's export in the same directory.
-    pub overwritten: u64,
+    /// Files from an earlier export that have no object, but aren't this export's to delete.
+    pub stale: u64,
     pub seconds: f64,
-}
-
-impl Totals {
-    /// Whether the listing had no keys at all.
-    pub const fn is_empty(&self) -> bool {
-        self.objects + self.skipped + self.gone + self.siblings + self.failed == 0
-    }
 }
 
 enum WriteOutcome {
     Object {
         /// The file's size, or `None` if it was already up to date.
         bytes: Option<u64>,
-        entry: Entry,
-        knows_expiry: bool,
+        entry: Box<Entry>,
     },
+    /// Another bucket's export has the same file.
+    Shared,
     Gone,
 }
 
@@ -80,29 +65,25 @@ enum WriteError {
 }
 
 /// Writes the objects of one bucket.
-struct BucketWriter {
-    client: Client,
-    owners: Arc<Owners>,
-    bucket: Bytes,
+struct BucketWriter<'a> {
+    source: &'a Source,
     dir: ExportDir,
     /// The previous export's manifest.
     previous: Manifest,
+    /// See [`Entry::bucket`].
+    bucket: Option<String>,
 }
 
 /// An export of buckets into directories.
-pub struct Export {
-    pub client: Client,
-    pub owners: Arc<Owners>,
-    /// The default bucket properties.
-    pub defaults: Bucket,
+pub struct Export<'a> {
+    pub cluster: Remote,
+    pub extent: Extent,
     pub jobs: usize,
     /// Receives the name of the signal that interrupts the export.
     pub stop: oneshot::Receiver<&'static str>,
-    pub progress: Box<dyn Progress>,
+    pub progress: &'a dyn Progress,
     pub totals: Totals,
     pub failures: Vec<(String, String)>,
-    /// Notes to show to the user.
-    pub notes: Vec<String>,
     pub is_interrupted: bool,
 }
 
@@ -112,237 +93,234 @@ pub fn bucket_dir_name(bucket: &[u8]) -> String {
     if name.starts_with('.') { name.replacen('.', "%2E", 1) } else { name }
 }
 
-impl Export {
-    /// Exports all of a bucket's objects into `dir`. `key_prefix` is prepended to the keys in failure
-    /// reports.
+/// The folders in `dir` that have the export of a bucket other than these.
+pub fn other_exports(dir: &Path, sources: &[Source]) -> Vec<String> {
+    let current: BTreeSet<_> =
+        sources.iter().map(|source| bucket_dir_name(&source.bucket)).collect();
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let exports = entries.filter(|entry| entry.path().join(manifest::PROPERTIES_FILE).is_file());
+    let names = exports.map(|entry| entry.file_name().to_string_lossy().into_owned());
+    names.filter(|name| !current.contains(name)).collect()
+}
+
+/// What an export has learnt about the keys in a directory.
+struct Survey {
+    manifest: Manifest,
+    /// The keys of earlier exports that the listing hasn't had.
+    unseen: BTreeSet<Vec<u8>>,
+    failed: Vec<Bytes>,
+}
+
+impl Export<'_> {
+    /// Exports a source's objects into `dir`. `key_prefix` is prepended to the keys in failure reports.
     pub async fn export_bucket(
         &mut self,
-        bucket: &Bytes,
-        properties: &Bucket,
+        source: &Source,
         dir: &Path,
         key_prefix: &str,
     ) -> Result<(), Failure> {
-        let other_bucket = properties::other_bucket(dir, properties)?;
-        let own_bucket = other_bucket.is_some().then(|| format_key(bucket));
-        // Files from earlier exports may remain, so keep their manifest entries.
-        let previous = Manifest::read(dir)?;
-        let mut manifest = previous.clone();
-        let mut unseen: BTreeSet<Vec<u8>> =
-            previous.keys(own_bucket.as_deref()).map(<[u8]>::to_vec).collect();
-        let Self {
-            client,
-            owners,
-            defaults,
-            jobs,
-            stop,
-            progress,
-            totals,
-            failures,
-            notes,
-            is_interrupted,
-        } = self;
-        let writer = Arc::new(BucketWriter {
-            client: client.clone(),
-            owners: Arc::clone(owners),
-            bucket: bucket.clone(),
+        let other_bucket = properties::other_bucket(dir, &source.saved)?;
+        let writer = BucketWriter {
+            source,
+            previous: Manifest::read(dir)?,
             dir: ExportDir::open(dir)?,
-            previous,
-        });
+            bucket: other_bucket.is_some().then(|| format_key(&source.bucket)),
+        };
         if let Some(other) = other_bucket {
-            notes.push(format!(
+            self.progress.note(&format!(
                 "{} also has the export of the bucket {other}: an import stores all its files in one \
                  bucket, with the properties of {other}. To keep buckets apart, give each its own folder",
                 dir.display()
             ));
         } else {
-            let properties = properties.encode(defaults);
-            writer.dir.write_metadata(manifest::PROPERTIES_FILE, properties).await?;
+            writer.dir.write_metadata(manifest::PROPERTIES_FILE, source.saved.encode()).await?;
         }
-        let keys = key_stream(client, bucket);
-        let mut writes = std::pin::pin!(
-            keys.map(|key| {
-                let writer = Arc::clone(&writer);
-                async move {
-                    let key = key?;
-                    let name = key.clone();
-                    let result = tokio::spawn(async move { writer.write(&name).await }).await;
-                    let result = result.unwrap_or_else(|error| Err(write_error(&error)));
-                    Ok::<_, Failure>((key, result))
-                }
-            })
-            .buffer_unordered(*jobs)
-        );
-        let mut outcome = Ok(());
-        loop {
-            let item = tokio::select! {
-                item = writes.next() => item,
-                Ok(signal) = &mut *stop => {
-                    *is_interrupted = true;
-                    Some(Err(interrupted(signal)))
-                }
-            };
-            let (key, result) = match item {
-                None => break,
-                Some(Ok(item)) => item,
-                Some(Err(failure)) => {
-                    outcome = Err(failure);
-                    break;
-                }
-            };
-            progress.advance(1);
-            unseen.remove(&key[..]);
-            match result {
-                Ok(WriteOutcome::Object { bytes, entry, knows_expiry }) => {
-                    totals.objects += u64::from(bytes.is_some());
-                    totals.skipped += u64::from(bytes.is_none());
-                    totals.bytes += bytes.unwrap_or_default();
-                    totals.unknown_expiry += u64::from(!knows_expiry);
-                    let is_overwritten = |previous: &Entry| {
-                        previous.bucket != own_bucket && previous.blake3 != entry.blake3
-                    };
-                    totals.overwritten += u64::from(manifest.get(&key).is_some_and(is_overwritten));
-                    manifest.set(&key, Entry { bucket: own_bucket.clone(), ..entry });
-                }
-                Ok(WriteOutcome::Gone) => totals.gone += 1,
-                Err(WriteError::Siblings(count)) => {
-                    totals.siblings += 1;
-                    let key = format!("{key_prefix}{}", format_key(&key));
-                    failures.push((key, format!("it has {count} values: merge them first")));
-                }
-                Err(WriteError::Failed(reason)) => {
-                    totals.failed += 1;
-                    failures.push((format!("{key_prefix}{}", format_key(&key)), reason));
-                }
-            }
-        }
-        if outcome.is_ok() {
-            outcome = check_not_dropped(client, bucket, properties).await;
-        }
-        if outcome.is_ok() {
-            for key in unseen {
-                let file = files::key_to_path(&key).map(|relative| dir.join(relative));
-                if file.is_ok_and(|file| file.is_file()) {
-                    totals.deleted += 1;
-                } else {
-                    manifest.set(&key, Entry::default());
-                }
-            }
+        let earlier = writer.previous.keys(writer.bucket.as_deref());
+        let unseen =
+            earlier.filter(|key| key.starts_with(&source.prefix)).map(<[u8]>::to_vec).collect();
+        // Files from earlier exports may remain, so keep their manifest entries.
+        let mut survey = Survey { manifest: writer.previous.clone(), unseen, failed: Vec::new() };
+        let outcome = self.write_objects(&writer, &mut survey, key_prefix).await;
+        if outcome.is_ok() && self.extent == Extent::Complete && survey.is_complete() {
+            self.remove_erased(&writer, &mut survey, key_prefix);
         }
         // Write the manifest even after a failure, for the files written so far.
-        writer.dir.write_metadata(manifest::MANIFEST_FILE, manifest.encode()).await?;
+        writer.dir.write_metadata(manifest::MANIFEST_FILE, survey.manifest.encode()).await?;
         writer.dir.close(outcome.is_ok()).await?;
         outcome
     }
-}
 
-/// Fails if the bucket was dropped since its properties were read, which makes a listing end early.
-async fn check_not_dropped(client: &Client, bucket: &[u8], before: &Bucket) -> Result<(), Failure> {
-    if Bucket::fetch(&remote(client), bucket).await?.drops() <= before.drops() {
-        return Ok(());
+    async fn write_objects(
+        &mut self,
+        writer: &BucketWriter<'_>,
+        survey: &mut Survey,
+        key_prefix: &str,
+    ) -> Result<(), Failure> {
+        let write = async |(key, object): (Bytes, StoredObject)| {
+            Ok::<_, Failure>((writer.write(&key, object).await, key))
+        };
+        let writes = writer.source.objects(&self.cluster).map_ok(write);
+        let mut writes = pin!(writes.try_buffer_unordered(self.jobs));
+        loop {
+            let next = tokio::select! {
+                next = writes.next() => next,
+                Ok(signal) = &mut self.stop => {
+                    self.is_interrupted = true;
+                    return Err(interrupted(signal).with_advice("run it again: it reads all objects, but skips the files that have their value"));
+                }
+            };
+            let Some((result, key)) = next.transpose()? else { return Ok(()) };
+            self.progress.advance(1);
+            let reason = match result {
+                Ok(WriteOutcome::Gone) => {
+                    self.totals.gone += 1;
+                    continue;
+                }
+                Ok(WriteOutcome::Shared) => {
+                    self.totals.skipped += 1;
+                    None
+                }
+                Ok(WriteOutcome::Object { bytes, entry }) => {
+                    self.totals.objects += u64::from(bytes.is_some());
+                    self.totals.skipped += u64::from(bytes.is_none());
+                    self.totals.bytes += bytes.unwrap_or_default();
+                    survey.manifest.set(&key, *entry);
+                    None
+                }
+                Err(WriteError::Siblings(count)) => {
+                    self.totals.siblings += 1;
+                    Some(format!("it has {count} values: merge them first"))
+                }
+                Err(WriteError::Failed(reason)) => {
+                    self.totals.failed += 1;
+                    Some(reason)
+                }
+            };
+            survey.unseen.remove(&key[..]);
+            if let Some(reason) = reason {
+                self.failures.push((format!("{key_prefix}{}", format_key(&key)), reason));
+                survey.failed.push(key);
+            }
+        }
     }
-    Err(Failure::new(format!(
-        "the export is incomplete, since {} was dropped meanwhile",
-        format_key(bucket)
-    ))
-    .with_advice("only a backup can bring its objects back"))
+
+    /// Deletes the files of the objects that are gone, or names them.
+    fn remove_erased(&mut self, writer: &BucketWriter<'_>, survey: &mut Survey, key_prefix: &str) {
+        for key in &survey.unseen {
+            match writer.remove(key) {
+                Ok(was_there) => {
+                    self.totals.deleted += u64::from(was_there);
+                    survey.manifest.set(key, Entry::default());
+                }
+                Err(reason) => {
+                    self.totals.stale += 1;
+                    let reason = format!(
+                        "it has no object, but {reason}: delete the file, or an import brings it back"
+                    );
+                    self.failures.push((format!("{key_prefix}{}", format_key(key)), reason));
+                }
+            }
+        }
+    }
 }
 
-fn key_stream(
-    client: &Client,
-    bucket: &[u8],
-) -> impl Stream<Item = Result<Bytes, Failure>> + use<> {
-    stream::try_unfold(remote(client).keys(bucket, KeysQuery::default()), async |mut keys| {
-        Ok(retry::next(&Machine, &mut keys).await?.map(|key| (key, keys)))
-    })
-}
-
-fn write_error(error: &impl ToString) -> WriteError {
-    WriteError::Failed(error.to_string())
+impl Survey {
+    /// Whether every object has its file, except where that of an erased one is in the way. It would stay so for ever.
+    fn is_complete(&self) -> bool {
+        let is_blocked = |key: &Bytes| {
+            let folder = [key, &b"/"[..]].concat();
+            let mut parents = (0..key.len()).filter(|&end| key[end] == b'/').map(|end| &key[..end]);
+            parents.any(|parent| self.unseen.contains(parent))
+                || self
+                    .unseen
+                    .range(folder.clone()..)
+                    .next()
+                    .is_some_and(|erased| erased.starts_with(&folder))
+        };
+        self.failed.iter().all(is_blocked)
+    }
 }
 
 fn interrupted(signal: &str) -> Failure {
     Failure::new(format!("{signal}: the export is not complete"))
-        .with_advice("run it again: files already written are skipped")
 }
 
-impl BucketWriter {
-    async fn write(&self, key: &[u8]) -> Result<WriteOutcome, WriteError> {
-        let relative = files::key_to_path(key).map_err(|reason| write_error(&reason))?;
+/// An object's value. Siblings that are all the same count as one.
+fn single_value(mut values: Vec<StoredValue>) -> Result<Option<StoredValue>, WriteError> {
+    let count = values.len();
+    values.dedup_by(|a, b| {
+        a.value == b.value
+            && a.content_type == b.content_type
+            && a.meta == b.meta
+            && a.expiry == b.expiry
+    });
+    if values.len() > 1 { Err(WriteError::Siblings(count)) } else { Ok(values.pop()) }
+}
+
+impl BucketWriter<'_> {
+    async fn write(&self, key: &[u8], object: StoredObject) -> Result<WriteOutcome, WriteError> {
+        let failed = |reason: &str| WriteError::Failed(reason.to_owned());
+        let relative = files::key_to_path(key).map_err(failed)?;
         if relative.iter().next().is_some_and(manifest::is_reserved) {
-            let reason =
-                "exports use this name for files of their own: delete it if an import stored it";
-            return Err(write_error(&reason));
+            return Err(failed(
+                "exports use this name for files of their own: delete it if an import stored it",
+            ));
         }
+        let Some(value) = single_value(object.values)? else { return Ok(WriteOutcome::Gone) };
         let path = self.dir.path.join(relative);
-        let name = ObjectName { bucket: &self.bucket, key };
-        let (object, bytes) = if let Some(object) = self.get_if_unchanged(name, &path).await? {
-            (object, None)
-        } else {
-            let options = RequestOptions::default();
-            let fetched = stator_remote::retry(|| self.client.get(name, &options)).await;
-            let object = match fetched.map_err(|error| write_error(&error))? {
-                Fetched::Object(object) => object,
-                Fetched::Siblings(conflict) => {
-                    return Err(WriteError::Siblings(conflict.siblings.len()));
-                }
-                Fetched::NotFound { .. } => return Ok(WriteOutcome::Gone),
-            };
-            self.dir.write(&path, &object.value).await.map_err(WriteError::Failed)?;
-            let bytes = object.value.len() as u64;
-            (object, Some(bytes))
-        };
-        let expiry = self.expiry(name, &object.head).await;
-        let knows_expiry = expiry.is_ok();
-        let guessed_type = files::content_type(&path, &object.value);
+        let is_file = tokio::fs::symlink_metadata(&path).await.is_ok_and(|found| found.is_file());
+        let is_same =
+            is_file && tokio::fs::read(&path).await.is_ok_and(|content| content == value.value);
+        if is_file && self.previous.get(key).is_some_and(|entry| entry.bucket != self.bucket) {
+            let collision =
+                || failed("another bucket's export has this file: give each bucket its own folder");
+            return is_same.then_some(WriteOutcome::Shared).ok_or_else(collision);
+        }
+        let guessed_type = files::content_type(&path, &value.value);
         let entry = Entry {
-            blake3: Some(files::digest(&object.value)),
-            ..Entry::new(&object.head, guessed_type.as_deref(), expiry.unwrap_or_default())
+            etag: if BucketName::is_strong_name(&self.source.bucket) { object.etag } else { None },
+            blake3: Some(files::digest(&value.value)),
+            bucket: self.bucket.clone(),
+            origin: Some(self.source.origin.clone()),
+            ..Entry::new(&value, guessed_type.as_deref(), self.source.has_ttl)
         };
-        Ok(WriteOutcome::Object { bytes, entry, knows_expiry })
+        if !is_same {
+            self.dir.announce(&manifest::encode_line(key, &entry)).map_err(WriteError::Failed)?;
+            self.dir.write(&path, &value.value).await.map_err(WriteError::Failed)?;
+        }
+        let bytes = (!is_same).then_some(value.value.len() as u64);
+        Ok(WriteOutcome::Object { bytes, entry: Box::new(entry) })
     }
 
-    /// Fetches an object's expiry in RFC 3339 format. Prefers the replicas, which report it without resending
-    /// the value, and falls back to a full read because they may be unreachable from this machine.
-    async fn expiry(
-        &self,
-        name: ObjectName<'_>,
-        head: &Head,
-    ) -> Result<Option<String>, ClientError> {
-        if let Ok(expiry) = self.owners.expiry(name, head).await {
-            return Ok(expiry);
+    /// Deletes the file of an erased object, and the folders that this empties. Returns whether it was there.
+    fn remove(&self, key: &[u8]) -> Result<bool, String> {
+        let Ok(relative) = files::key_to_path(key) else { return Ok(false) };
+        let path = self.dir.path.join(&relative);
+        if !path.symlink_metadata().is_ok_and(|found| found.is_file()) {
+            return Ok(false);
         }
-        let object = stator_remote::retry(|| self.client.get_stored(name)).await?;
-        Ok(match object.values.first().map(|value| value.expiry) {
-            Some(Expiry::At(at)) => Some(human::rfc3339(at)),
-            Some(_) => None,
-            // The object expired or was deleted after its value was read.
-            None => Some(human::rfc3339(SystemTime::now())),
-        })
-    }
-
-    /// Returns the object if neither it nor its file has changed since the last export. Queries the cluster
-    /// only if the file exists.
-    async fn get_if_unchanged(
-        &self,
-        name: ObjectName<'_>,
-        path: &Path,
-    ) -> Result<Option<Object>, WriteError> {
-        if BucketName::is_strong_name(name.bucket) {
-            // ETags of strong keys are small numbers, so they could match those from another cluster.
-            return Ok(None);
+        let entry = self.previous.get(key).expect("the manifest has listed it");
+        if entry.origin.as_ref() != Some(&self.source.origin) {
+            return Err(
+                "may be from another cluster, or from before a drop of the bucket".to_owned()
+            );
         }
-        let Some(previous) = self.previous.get(name.key) else { return Ok(None) };
-        let Ok(metadata) = tokio::fs::symlink_metadata(path).await else { return Ok(None) };
-        if !metadata.is_file() {
-            return Ok(None);
-        }
-        let Ok(content) = tokio::fs::read(path).await else { return Ok(None) };
-        let fetched = stator_remote::retry(|| files::head(&self.client, name)).await;
-        let Fetched::Object(object) = fetched.map_err(|error| write_error(&error))? else {
-            return Ok(None);
+        let folders = || {
+            relative
+                .ancestors()
+                .skip(1)
+                .filter(|folder| *folder != "")
+                .map(|folder| self.dir.path.join(folder))
         };
-        let is_same = previous.matches(&object.head, &files::digest(&content));
-        Ok(is_same.then(|| Object { value: content.into(), ..object }))
+        let digest = std::fs::read(&path).ok().map(|content| files::digest(&content));
+        if digest.is_none() || digest != entry.blake3 || folders().any(|folder| folder.is_symlink())
+        {
+            return Err("was changed since its export".to_owned());
+        }
+        std::fs::remove_file(&path).map_err(|error| format!("can't be deleted ({error})"))?;
+        // It fails at the first folder that has other files.
+        _ = folders().try_for_each(std::fs::remove_dir);
+        Ok(true)
     }
 }
 

@@ -7,8 +7,6 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use stator_client::{Client, ClientError, Fetched, ObjectName, RequestOptions};
-
 pub(crate) use stator_tool::writer::compare::DEFAULT_CONTENT_TYPE;
 
 /// Converts a key to a relative path, or explains why that is impossible.
@@ -51,18 +49,6 @@ pub(crate) fn content_type(file: &Path, content: &[u8]) -> Option<String> {
         return Some(format!("{mime}; charset=utf-8"));
     }
     Some(mime.to_string())
-}
-
-/// Reads an object's metadata. If the `HEAD` request is refused, repeats it as a `GET` to obtain the error
-/// details.
-pub(crate) async fn head(client: &Client, name: ObjectName<'_>) -> Result<Fetched, ClientError> {
-    let options = RequestOptions::default();
-    match client.head(name, &options).await {
-        Err(ClientError::Problem(problem)) if problem.detail.is_empty() => {
-            client.get(name, &options).await
-        }
-        result => result,
-    }
 }
 
 #[cfg(test)]

@@ -21,21 +21,21 @@ mod text;
 
 use std::io::{BufReader, Read};
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use stator_client::Client;
-use stator_remote::remote;
+use stator_tool::cluster::Remote;
 use stator_tool::failure::Failure;
-use stator_tool::import::{Buckets, Importer, Totals};
+use stator_tool::import::{Buckets, Importer, JournalFolder, Mode, Options, Origin, Totals};
 use stator_tool::progress::Progress;
 
-use self::intake::{BlockingIntake, Intake, Object};
+use self::dir::SourceDir;
+use self::intake::{BlockingIntake, Intake};
 use self::records::Records;
 use self::text::Text;
 
 pub use self::aof::{refuse_aof, refuse_commands};
-pub use self::csv::is_separator;
+pub use self::csv::{Quoting, is_separator};
+pub use self::intake::Tolerance;
 pub use self::rdb::RdbOptions;
 pub use self::redis::{Address, Redis};
 pub use self::text::Encoding;
@@ -45,7 +45,9 @@ pub type Input = BufReader<Box<dyn Read + Send>>;
 
 /// A source that yields objects one at a time.
 pub enum Stream {
-    /// JSON or CSV. The encoding is detected if not given.
+    /// The files of a directory.
+    Folder { dir: SourceDir, bucket: Bytes },
+    /// JSON or CSV. Without an encoding or a byte-order mark, it is UTF-8.
     Text { input: Input, path: PathBuf, encoding: Option<Encoding>, layout: Layout },
     /// An RDB file.
     Rdb { input: Input, path: PathBuf, options: RdbOptions },
@@ -67,27 +69,42 @@ pub enum Syntax {
     /// An array of objects, or concatenated objects.
     Json,
     /// CSV. The separator is detected if not given.
-    Csv { separator: Option<u8>, has_quoting: bool },
+    Csv { separator: Option<u8>, quoting: Quoting },
 }
 
-/// Stores a stream's objects, `jobs` at a time. Returns the totals, and an error if the import stopped early.
+/// How an import treats its source and its buckets.
+pub struct Import {
+    /// The number of requests at a time.
+    pub jobs: usize,
+    pub mode: Mode,
+    pub tolerance: Tolerance,
+    pub journals: Box<dyn JournalFolder>,
+}
+
+/// Stores a stream's objects, until `stop` resolves. Returns the totals, and an error if the import stopped early.
 pub async fn run(
-    client: Client,
-    jobs: usize,
+    cluster: &Remote,
+    Import { jobs, mode, tolerance, journals }: Import,
     stream: Stream,
-    progress: impl Progress,
+    progress: &dyn Progress,
+    stop: impl Future<Output = Failure>,
 ) -> (Totals, Result<(), Failure>) {
     let buckets = match stream {
         Stream::Text { layout: Layout::Lines { bucket: None }, .. } => Buckets::Several,
         _ => Buckets::One,
     };
-    let cluster = Arc::new(Importer::new(&remote(&client), buckets));
-    let shared = Arc::clone(&cluster);
-    let store = move |Object { bucket, key, values }| {
-        let cluster = Arc::clone(&shared);
-        async move { cluster.store(&bucket, &key, values).await }
+    let origin = match &stream {
+        Stream::Text { layout: Layout::Records { .. }, .. } => Origin::Records,
+        Stream::Folder { .. } | Stream::Text { .. } => Origin::File,
+        Stream::Rdb { .. } => Origin::RedisDump,
+        Stream::Redis(source) => source.origin(),
     };
+    let importer =
+        Importer::new(cluster, Options { jobs, mode, buckets, origin, journals }, progress);
     let read = async move |intake: Intake| match stream {
+        Stream::Folder { dir, bucket } => {
+            intake.read_blocking(move |intake| dir.read(&bucket, intake)).await
+        }
         Stream::Text { input, path, encoding, layout } => {
             let read = move |intake: &BlockingIntake| {
                 read_text(Text::open(input, &path, encoding)?, layout, intake)
@@ -99,10 +116,10 @@ pub async fn run(
         }
         Stream::Redis(source) => redis::read(source, intake).await,
     };
-    match intake::run(store, jobs, progress, read).await {
-        (totals, Ok(())) => (totals, cluster.writer.check_drops().await),
-        stopped => stopped,
-    }
+    let (mut totals, result) =
+        intake::run(&importer, (jobs, tolerance), progress, stop, read).await;
+    let result = importer.finish(&mut totals, result).await;
+    (totals, result)
 }
 
 fn read_text(mut text: Text, layout: Layout, intake: &BlockingIntake) -> Result<(), Failure> {
@@ -113,13 +130,13 @@ fn read_text(mut text: Text, layout: Layout, intake: &BlockingIntake) -> Result<
             let syntax = match syntax {
                 Some(syntax) => syntax,
                 None if json::is_json(&text.peek(4096)?) => Syntax::Json,
-                None => Syntax::Csv { separator: None, has_quoting: true },
+                None => Syntax::Csv { separator: None, quoting: Quoting::Doubled },
             };
             let records = Records::new(bucket, key_field, intake);
             match syntax {
                 Syntax::Json => records.read_json(text)?,
-                Syntax::Csv { separator, has_quoting } => {
-                    records.read_csv(text, separator, has_quoting)?;
+                Syntax::Csv { separator, quoting } => {
+                    records.read_csv(text, separator, quoting)?;
                 }
             }
         }

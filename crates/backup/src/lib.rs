@@ -8,14 +8,14 @@
 //! export, import               directories and JSON Lines; import also reads Redis
 //! line, manifest, properties   the formats of exports
 //! rdb                          reads Redis RDB files
-//! state_file                   the journal of a bucket copy
+//! state_file                   the journals of a bucket copy and an import
 //! ```
 //!
 //! A backup covers a whole cluster, and is stored in a directory or an S3-compatible store:
 //!
 //! ```text
 //! stator-backup.json          the format, and the salt of the key if the backups are encrypted
-//! backups/TIME                one backup: its settings, and where the objects of each leaf are
+//! backups/TIME                one backup: its settings, where the objects of each leaf are, and the salt again
 //! packs/HASH                  about 16 MiB of objects, which several backups may share
 //! unfinished                  the progress of an interrupted backup, for resuming
 //! claims, deleting, revoked   coordination between backups and prunes
@@ -32,7 +32,7 @@ pub mod line;
 mod local;
 mod manifest;
 mod paced;
-pub mod properties;
+mod properties;
 mod prune;
 mod rdb;
 mod s3;
@@ -45,7 +45,7 @@ mod verify;
 
 pub use prune::{PruneStats, prune};
 pub use rdb::is_rdb;
-pub use state_file::state_file;
+pub use state_file::{ImportJournals, state_file};
 pub use target::{MARKER_FILE, Target, TargetOptions};
 pub use time::parse_backup_time;
 pub use verify::{Damage, Verdict, verify};

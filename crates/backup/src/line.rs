@@ -1,7 +1,8 @@
 //! The JSON Lines format: one object with all its metadata per line.
 //!
 //! The field names match the HTTP batch API. A single value is in `text`, `json` or `value` (base64), and
-//! multiple values are in `siblings`. Only the key and a value are required.
+//! multiple values are in `siblings`. Only the key and a value are required. A bucket's first line also has its
+//! `properties`, unless they are the defaults: a line of their own would disturb whatever reads or counts the objects.
 
 mod members;
 mod parse;
@@ -15,6 +16,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use stator_client::{Expiry, ObjectName, StoredObject, StoredValue, human};
 use stator_core::object::BucketName;
+use stator_tool::bucket::SavedBucket;
 use stator_tool::keys::format_key;
 
 use crate::files::DEFAULT_CONTENT_TYPE;
@@ -28,24 +30,34 @@ const TEXT: &str = "text/plain; charset=utf-8";
 pub(crate) const JSON: &str = "application/json";
 
 /// The `expires_at` of a value that never expires although its bucket has a TTL.
-const NEVER: &str = "never";
+pub(crate) const NEVER: &str = "never";
 
 /// A parsed line.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, Default, PartialEq)]
 pub(crate) struct Line {
     pub(crate) bucket: Option<Bytes>,
     pub(crate) key: Bytes,
-    /// Never empty.
+    /// Empty if the line has only the properties of a bucket without objects.
     pub(crate) values: Vec<StoredValue>,
+    pub(crate) version: Option<u64>,
+    pub(crate) properties: Option<SavedBucket>,
     pub(crate) warnings: Vec<Warning>,
 }
 
-/// A warning about input that was stored but is probably a mistake.
+/// A warning about input that is probably a mistake.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Warning {
     pub(crate) finding: String,
     /// The suggested fix. Also identifies the kind of warning.
     pub(crate) advice: &'static str,
+    /// Whether the object may differ from what its author meant, so that it is refused.
+    pub(crate) is_doubt: bool,
+}
+
+impl Warning {
+    pub(crate) const fn doubt(finding: String, advice: &'static str) -> Self {
+        Self { finding, advice, is_doubt: true }
+    }
 }
 
 /// The serialized form of an object.
@@ -59,6 +71,8 @@ pub struct OutputLine<'a> {
     value: Option<OutputValue<'a>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     siblings: Vec<OutputValue<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    properties: Option<SavedBucket>,
 }
 
 #[derive(Serialize)]
@@ -80,11 +94,33 @@ struct OutputValue<'a> {
 }
 
 /// Encodes an object as a line, including the newline. `has_ttl` is whether its bucket has a default TTL.
-pub(crate) fn write(name: ObjectName<'_>, object: &StoredObject, has_ttl: bool) -> Vec<u8> {
-    let mut text =
-        serde_json::to_vec(&document(name, object, has_ttl)).expect("strings always serialize");
+pub(crate) fn write(
+    name: ObjectName<'_>,
+    object: &StoredObject,
+    has_ttl: bool,
+    properties: Option<SavedBucket>,
+) -> Vec<u8> {
+    encode(&OutputLine { properties, ..document(name, object, has_ttl) })
+}
+
+/// Encodes the line of a bucket without objects.
+pub(crate) fn write_bucket(bucket: &[u8], properties: &SavedBucket) -> Vec<u8> {
+    encode(&serde_json::json!({ "bucket": format_key(bucket), "properties": properties }))
+}
+
+fn encode(line: &impl Serialize) -> Vec<u8> {
+    let mut text = serde_json::to_vec(line).expect("strings always serialize");
     text.push(b'\n');
     text
+}
+
+/// Formats an expiry, unless the bucket implies it.
+pub(crate) fn format_expiry(expiry: Expiry, has_ttl: bool) -> Option<String> {
+    match expiry {
+        Expiry::At(at) => Some(human::rfc3339(at)),
+        Expiry::Never if has_ttl => Some(NEVER.to_owned()),
+        _ => None,
+    }
 }
 
 /// Builds an object's line without encoding it.
@@ -103,6 +139,7 @@ pub fn document<'a>(
         version: tag.and_then(|tag| tag.trim_matches('"').parse().ok()),
         value: if values.len() == 1 { values.pop() } else { None },
         siblings: values,
+        properties: None,
     }
 }
 
@@ -121,11 +158,7 @@ fn output_value(value: &StoredValue, has_ttl: bool) -> OutputValue<'_> {
         value: (json.is_none() && text.is_none()).then(|| STANDARD.encode(&value.value)),
         content_type: (content_type != default).then_some(content_type),
         meta: &value.meta,
-        expires_at: match value.expiry {
-            Expiry::At(at) => Some(human::rfc3339(at)),
-            Expiry::Never if has_ttl => Some(NEVER.to_owned()),
-            _ => None,
-        },
+        expires_at: format_expiry(value.expiry, has_ttl),
         written_at: value.written_at.as_deref(),
     }
 }

@@ -1,20 +1,20 @@
 //! An exported directory's manifest, which holds the object metadata that plain files can't.
 //!
 //! Each object has one JSON line with its expiry, its metadata and, unless implied by the file name, its
-//! content type. `import` reads the manifest but doesn't store it as an object. The next export uses the ETag
-//! and the digest to skip unchanged objects.
+//! content type. `import` reads the manifest but doesn't store it as an object. The next export uses the origin
+//! and the digest to tell which files are its own to delete.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::path::Path;
-use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
-use stator_client::Head;
+use stator_client::{Expiry, StoredValue};
 use stator_tool::failure::Failure;
 use stator_tool::keys::{format_key, from_percent};
 
 use crate::files::DEFAULT_CONTENT_TYPE;
+use crate::line::{NEVER, format_expiry};
 
 /// The manifest's file name, in the export's root directory.
 pub(crate) const MANIFEST_FILE: &str = ".stator-manifest.jsonl";
@@ -22,9 +22,6 @@ pub(crate) const MANIFEST_FILE: &str = ".stator-manifest.jsonl";
 pub(crate) const PROPERTIES_FILE: &str = ".stator-bucket.json";
 /// The directory for incomplete files, next to the manifest.
 pub(crate) const PARTIAL_DIR: &str = ".stator-partial";
-
-/// The metadata entry in which earlier versions of `import` stored the file's digest.
-const DIGEST_META: &str = "blake3";
 
 /// Whether a name in the root directory is reserved for the export's own files.
 pub(crate) fn is_reserved(name: &OsStr) -> bool {
@@ -39,14 +36,14 @@ pub(crate) struct Manifest(BTreeMap<Vec<u8>, Entry>);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Entry {
-    /// The expiry time in RFC 3339.
+    /// The expiry time in RFC 3339, or `never` if the bucket has a TTL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) expires_at: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) content_type: Option<String>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) meta: BTreeMap<String, String>,
-    /// The entity tag of the object that was exported.
+    /// The entity tag of a strong key, which is its version.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) etag: Option<String>,
     /// The BLAKE3 digest of the object's file.
@@ -55,6 +52,9 @@ pub(crate) struct Entry {
     /// The object's bucket, or `None` for the first bucket that was exported into this directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) bucket: Option<String>,
+    /// The cluster and the bucket's generation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) origin: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -67,29 +67,29 @@ struct Line {
 
 impl Entry {
     /// Creates an entry without a digest. `guessed_type` is the content type that the file name implies.
-    pub(crate) fn new(head: &Head, guessed_type: Option<&str>, expires_at: Option<String>) -> Self {
-        let stored_type = head.content_type.as_deref().unwrap_or(DEFAULT_CONTENT_TYPE);
+    pub(crate) fn new(value: &StoredValue, guessed_type: Option<&str>, has_ttl: bool) -> Self {
+        let stored_type = value.content_type.as_deref().unwrap_or(DEFAULT_CONTENT_TYPE);
         let is_implied = stored_type == guessed_type.unwrap_or(DEFAULT_CONTENT_TYPE);
-        let meta = head.meta.iter().filter(|(name, _)| name != DIGEST_META).cloned();
         Self {
-            expires_at,
+            expires_at: format_expiry(value.expiry, has_ttl),
             content_type: (!is_implied).then(|| stored_type.to_owned()),
-            meta: meta.collect(),
-            etag: head.etag.clone(),
+            meta: value.meta.clone(),
             ..Self::default()
         }
     }
 
-    /// Whether both the object and its file are unchanged since the export. Always false for manifests from
-    /// older versions.
-    pub(crate) fn matches(&self, head: &Head, digest: &str) -> bool {
-        self.etag.is_some() && self.etag == head.etag && self.blake3.as_deref() == Some(digest)
+    pub(crate) fn expiry(&self) -> Expiry {
+        match self.expires_at.as_deref() {
+            None => Expiry::OfBucket,
+            Some(NEVER) => Expiry::Never,
+            Some(at) => {
+                Expiry::At(humantime::parse_rfc3339(at).expect("it was checked with its line"))
+            }
+        }
     }
 
-    /// The remaining TTL: zero if the object has expired, or `None` if it never does.
-    pub(crate) fn remaining_ttl(&self) -> Option<Duration> {
-        let at = humantime::parse_rfc3339(self.expires_at.as_deref()?).ok()?;
-        Some(at.duration_since(SystemTime::now()).unwrap_or_default())
+    pub(crate) fn version(&self) -> Option<u64> {
+        self.etag.as_ref()?.trim_matches('"').parse().ok()
     }
 }
 
@@ -132,17 +132,21 @@ impl Manifest {
 
     /// Encodes the manifest as JSON Lines. Empty if it has no entries.
     pub(crate) fn encode(&self) -> String {
-        let line = |(key, entry): (&Vec<u8>, &Entry)| {
-            let line = Line { key: format_key(key), entry: entry.clone() };
-            serde_json::to_string(&line).expect("strings always serialize") + "\n"
-        };
-        self.0.iter().map(line).collect()
+        self.0.iter().map(|(key, entry)| encode_line(key, entry)).collect()
     }
+}
+
+/// Of several lines with one key, the last counts.
+pub(crate) fn encode_line(key: &[u8], entry: &Entry) -> String {
+    let line = Line { key: format_key(key), entry: entry.clone() };
+    serde_json::to_string(&line).expect("strings always serialize") + "\n"
 }
 
 fn parse_line(line: &str) -> Result<(Vec<u8>, Entry), String> {
     let Line { key, entry } = serde_json::from_str(line).map_err(|error| error.to_string())?;
-    if let Some(at) = &entry.expires_at {
+    if let Some(at) = &entry.expires_at
+        && at != NEVER
+    {
         humantime::parse_rfc3339(at).map_err(|error| format!("expires_at {at:?}: {error}"))?;
     }
     let key = from_percent(OsStr::new(&key)).map_err(|error| error.to_string())?;

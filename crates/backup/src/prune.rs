@@ -1,11 +1,11 @@
 //! Deletes old backups, and the packs that only they used. Backups and other prunes may run concurrently
 //! (decision 28).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::Serialize;
-use stator_tool::backup::format::{Backup, Time};
+use stator_tool::backup::format::{Backup, Contents, Time};
 use stator_tool::backup::{Archive, ReadError};
 use stator_tool::failure::Failure;
 
@@ -34,17 +34,18 @@ struct Retention {
 }
 
 impl Retention {
-    /// Whether a backup from `time`, complete or not, falls outside the retention policy.
-    fn has_expired(self, time: Time, backups: &[Time]) -> bool {
-        let newer = backups.iter().filter(|other| **other > time).count();
+    /// Whether a backup from `time`, finished or not, falls outside the retention policy, given those that can take its
+    /// place.
+    fn has_expired(self, time: Time, successors: impl Iterator<Item = Time>) -> bool {
+        let newer = successors.filter(|other| *other > time).count();
         let age = Duration::from_secs(self.now.seconds_since(time));
         newer >= self.keep_last.max(1)
             && self.keep_within.is_none_or(|keep_within| age > keep_within)
     }
 }
 
-/// Deletes all backups except the last `keep_last` and those younger than `keep_within`. The last one that read all
-/// partitions stays too.
+/// Deletes all backups except the last `keep_last` and those younger than `keep_within`. Only complete backups of
+/// its own cluster displace a complete one.
 pub async fn prune(
     target: &Target,
     keep_last: usize,
@@ -56,9 +57,14 @@ pub async fn prune(
         now: Time::from_system_time(std::time::SystemTime::now()),
     };
     let backups = target.backups().await?;
-    let last_whole = last_without_gaps(target, &backups).await?;
-    let has_expired =
-        |time: &Time| Some(*time) != last_whole && retention.has_expired(*time, &backups);
+    let complete = complete_backups(target, &backups).await?;
+    let has_expired = |time: &Time| match complete.get(time) {
+        Some(old) => {
+            let successors = complete.values().filter(|new| new.can_displace(old));
+            retention.has_expired(*time, successors.map(|new| new.backup.started_at()))
+        }
+        None => retention.has_expired(*time, backups.iter().copied()),
+    };
     let retained: Vec<Time> = backups.iter().copied().filter(|time| !has_expired(time)).collect();
     // Read the retained backups before deleting anything.
     let mut needed = referenced_packs(target, &retained).await?;
@@ -82,18 +88,40 @@ pub async fn prune(
     })
 }
 
-async fn last_without_gaps(target: &Target, backups: &[Time]) -> Result<Option<Time>, Failure> {
-    for &time in backups.iter().rev() {
+/// A backup without gaps.
+struct Complete {
+    /// Without its contents.
+    backup: Backup,
+    /// A rule of the store may have expired some.
+    has_all_packs: bool,
+}
+
+impl Complete {
+    fn can_displace(&self, old: &Self) -> bool {
+        self.has_all_packs && old.backup.is_of_cluster(&self.backup.cluster, &self.backup.members)
+    }
+}
+
+async fn complete_backups(
+    target: &Target,
+    times: &[Time],
+) -> Result<BTreeMap<Time, Complete>, Failure> {
+    let present: BTreeSet<String> =
+        target.packs().await?.into_iter().map(|pack| pack.name).collect();
+    let mut complete = BTreeMap::new();
+    for &time in times {
         match target.read_backup(time).await {
-            // Each bucket that was dropped on purpose has a gap too.
-            Ok(Some(backup)) if backup.gaps.len() <= backup.missing_buckets.len() => {
-                return Ok(Some(time));
+            Ok(Some(mut backup)) if !backup.has_gaps() => {
+                let has_all_packs = backup.pack_names().is_subset(&present);
+                backup.set_contents(&Contents::default());
+                backup.packs = Vec::new();
+                complete.insert(time, Complete { backup, has_all_packs });
             }
             Ok(_) | Err(ReadError::Damaged(_)) => {}
             Err(ReadError::Unreadable(failure)) => return Err(failure),
         }
     }
-    Ok(None)
+    Ok(complete)
 }
 
 /// Deletes the packs that no backup has started using in the meantime, and returns the bytes freed.

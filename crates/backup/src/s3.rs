@@ -25,7 +25,7 @@ use std::time::{Duration, SystemTime};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
-use object_store::aws::{AmazonS3, AwsCredentialProvider};
+use object_store::aws::AmazonS3;
 use object_store::path::Path as Key;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
 use stator_tool::failure::Failure;
@@ -55,8 +55,9 @@ impl S3 {
         notify: Box<dyn Fn(&str) + Send + Sync>,
     ) -> Result<Self, Failure> {
         let config = Config::new(&Environment::from_process()?, &location, ca_file)?;
-        let credentials: AwsCredentialProvider =
-            Arc::new(Credentials::new(config.source, &config.options, &config.cas)?);
+        let credentials =
+            Credentials::new(config.source, &config.region, &config.options, &config.cas)?;
+        let credentials = Arc::new(credentials);
         let signer = Signer { credentials: Arc::clone(&credentials), region: config.region };
         // Without explicit credentials, `object_store` would query the instance metadata service.
         let builder = config.builder.with_credentials(credentials);

@@ -16,6 +16,14 @@ const COMPRESSION_LEVEL: i32 = 1;
 /// The length of a salt.
 pub(crate) const SALT_LEN: usize = 16;
 
+/// Follows the salt at the end of a file.
+const SALT_MARK: &[u8] = b"stator backup salt";
+
+/// The salt of a file from [`Seal::seal_with_salt`].
+pub(crate) fn salt_of(file: &[u8]) -> Option<[u8; SALT_LEN]> {
+    file.strip_suffix(SALT_MARK)?.last_chunk().copied()
+}
+
 /// Reads `N` bytes from the OS random number generator.
 pub(crate) fn random<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
@@ -24,7 +32,12 @@ pub(crate) fn random<const N: usize>() -> io::Result<[u8; N]> {
 }
 
 /// Compresses and optionally encrypts the files of a target.
-pub(crate) struct Seal(Option<RandomizedNonceKey>);
+pub(crate) struct Seal(Option<Cipher>);
+
+struct Cipher {
+    key: RandomizedNonceKey,
+    salt: [u8; SALT_LEN],
+}
 
 impl Seal {
     pub(crate) const fn plain() -> Self {
@@ -46,7 +59,21 @@ impl Seal {
             .map_err(|error| to_io_error(&error))?;
         let key =
             RandomizedNonceKey::new(&AES_256_GCM, &key).map_err(|error| to_io_error(&error))?;
-        Ok(Self(Some(key)))
+        Ok(Self(Some(Cipher { key, salt: *salt })))
+    }
+
+    pub(crate) fn salt(&self) -> Option<[u8; SALT_LEN]> {
+        self.0.as_ref().map(|cipher| cipher.salt)
+    }
+
+    /// Like [`Self::seal`], but the file then opens with the key alone, since it ends in the salt.
+    pub(crate) fn seal_with_salt(&self, name: &str, plain: &[u8]) -> io::Result<Vec<u8>> {
+        let mut bytes = self.seal(name, plain)?;
+        if let Some(salt) = self.salt() {
+            bytes.extend(salt);
+            bytes.extend(SALT_MARK);
+        }
+        Ok(bytes)
     }
 
     /// Compresses and encrypts a file. An encrypted file can only be opened under the same `name`.
@@ -67,7 +94,7 @@ impl Seal {
         encoder.include_checksum(true)?;
         chunks.into_iter().try_for_each(|chunk| encoder.write_all(chunk.as_ref()))?;
         let mut bytes = encoder.finish()?;
-        let Some(key) = &self.0 else { return Ok(bytes) };
+        let Some(Cipher { key, .. }) = &self.0 else { return Ok(bytes) };
         let nonce = key
             .seal_in_place_append_tag(Aad::from(name), &mut bytes)
             .map_err(|_| io::Error::other("the file can't be encrypted"))?;
@@ -77,7 +104,10 @@ impl Seal {
 
     /// Decrypts and decompresses a file.
     pub(crate) fn open(&self, name: &str, mut bytes: Vec<u8>) -> io::Result<Vec<u8>> {
-        if let Some(key) = &self.0 {
+        if let Some(Cipher { key, .. }) = &self.0 {
+            if salt_of(&bytes).is_some() {
+                bytes.truncate(bytes.len() - SALT_LEN - SALT_MARK.len());
+            }
             let decrypt_error =
                 || io::Error::new(io::ErrorKind::InvalidData, "it can't be decrypted");
             let end = bytes.len().checked_sub(NONCE_LEN).ok_or_else(decrypt_error)?;

@@ -90,7 +90,11 @@ impl Target {
         key: Option<&Key>,
     ) -> Result<Self, Failure> {
         let seal = match Marker::read(&*store, location).await? {
-            Some(marker) => Some(marker.unlock(key, location)?),
+            Some(marker) => {
+                let seal = marker.unlock(key, location)?;
+                marker.put_back(&*store, &seal).await?;
+                Some(seal)
+            }
             None => Marker::create(&*store, key).await?,
         };
         match seal {
@@ -168,7 +172,8 @@ impl Target {
     /// Writes the manifest of a complete backup. Returns `false` if another backup already has the same name.
     pub(crate) async fn create_backup(&self, backup: &Backup) -> Result<bool, Failure> {
         let name = format!("backups/{}", backup.started_at());
-        let bytes = self.seal.seal(&name, &backup.encode_to_vec()).map_err(Failure::new)?;
+        let bytes =
+            self.seal.seal_with_salt(&name, &backup.encode_to_vec()).map_err(Failure::new)?;
         create_once(&*self.store, &name, bytes.into()).await
     }
 
@@ -191,15 +196,21 @@ impl Target {
         Ok(manifest.map(|backup| backup.with_time(time)))
     }
 
-    /// Reads the latest backup that started at or before `time`, or the latest overall if `time` is `None`.
-    pub async fn find_backup(&self, time: Option<Time>) -> Result<Backup, Failure> {
+    /// Reads the backup of `time`, or else the latest before it, or the latest of all if `time` is `None`. One with gaps
+    /// comes after all complete ones. Also returns the newer backups that were passed over for their gaps.
+    pub async fn find_backup(&self, time: Option<Time>) -> Result<(Backup, Vec<Time>), Failure> {
         let times = self.backups().await?;
-        let manifest =
-            match times.iter().rfind(|started_at| time.is_none_or(|time| **started_at <= time)) {
-                Some(&time) => self.find(time).await?,
-                None => None,
-            };
-        manifest.ok_or_else(|| match (time, times.first()) {
+        let mut newest = None;
+        let mut skipped = Vec::new();
+        for &started_at in times.iter().rev().filter(|at| time.is_none_or(|time| **at <= time)) {
+            let Some(backup) = self.find(started_at).await? else { continue };
+            if !backup.has_gaps() || time == Some(started_at) {
+                return Ok((backup, skipped));
+            }
+            skipped.push(started_at);
+            newest.get_or_insert(backup);
+        }
+        newest.map(|backup| (backup, Vec::new())).ok_or_else(|| match (time, times.first()) {
             (Some(time), Some(first)) if time < *first => Failure::usage(format!(
                 "there is no backup of {time} or earlier in {}: the first is of {first}",
                 self.location
@@ -270,7 +281,10 @@ impl Archive for Target {
             return Err(self.damaged("a backup", "it contains an invalid pack name"));
         };
         let Some(bytes) = self.store.read(&file).await.map_err(ReadError::Unreadable)? else {
-            return Err(self.damaged(&file, "it is missing"));
+            return Err(self.damaged(
+                &file,
+                "it is missing. Backups share old packs, so no rule of the store may expire them",
+            ));
         };
         let seal = Arc::clone(&self.seal);
         let task = tokio::task::spawn_blocking(move || {

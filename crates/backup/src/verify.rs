@@ -1,6 +1,6 @@
 //! Verifies a backup's objects against the Merkle sums that the nodes reported.
 
-use stator_tool::backup::format::Time;
+use stator_tool::backup::format::{Backup, Time};
 use stator_tool::backup::{Archive, PackIndex, ReadError};
 use stator_tool::failure::Failure;
 
@@ -26,8 +26,8 @@ impl Damage {
 
 /// The result of reading a whole backup.
 pub enum Verdict {
-    /// The backup is intact. Contains the gaps recorded when it was taken.
-    Intact(Vec<String>),
+    /// The backup is as it was taken, with any gaps that it had then.
+    Intact(Box<Backup>),
     Broken(Damage),
     /// The backup was pruned during verification.
     Pruned,
@@ -47,7 +47,7 @@ pub async fn verify(target: &Target, time: Time) -> Result<Verdict, Failure> {
                 }
             }
             if damage.damaged.is_empty() && damage.unreadable.is_empty() {
-                return Ok(Verdict::Intact(backup.gaps));
+                return Ok(Verdict::Intact(Box::new(backup)));
             }
         }
         Ok(None) => return Ok(Verdict::Pruned),
@@ -65,9 +65,7 @@ mod tests {
     use stator_core::object::ObjectDigest;
     use stator_core::token::PartitionCount;
     use stator_tool::backup::WriteRate;
-    use stator_tool::backup::format::{
-        Backup, Contents, Leaf, Pack, PackEntry, PackedObject, locate,
-    };
+    use stator_tool::backup::format::{Contents, Leaf, Pack, PackEntry, PackedObject, locate};
 
     #[tokio::test]
     async fn missing_object_is_reported_and_rest_of_pack_is_readable() {

@@ -8,15 +8,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use stator_core::time::Deadline;
 
 use crate::error::ClientError;
 use crate::lines::{Lines, MAX_OBJECT_LINE_BYTES, key_bytes, trailing_problem};
-use crate::object::ObjectName;
+use crate::object::{Context, ObjectName};
 use crate::outcome::Effect;
 use crate::path::{Query, listing_path};
 use crate::route::{Route, is_node_failure};
-use crate::stored_object::{ObjectFields, StoredObject};
+use crate::stored_object::{ObjectFields, StoredObject, Version};
 use crate::transport::{Call, Client};
 use http::Method;
 
@@ -48,26 +49,31 @@ pub struct KeyEntry {
     pub cursor: String,
 }
 
+/// A key of a listing. It is a flat struct, since serde buffers and copies a line to tell variants or flattened fields apart.
 #[derive(Deserialize)]
-#[serde(untagged)]
-enum Line {
-    Key {
-        key: String,
-        state: String,
-        cursor: String,
-        #[serde(flatten)]
-        current: ObjectFields,
-    },
-    Progress {
-        deleted: u64,
-        #[serde(default)]
-        spared: u64,
-        done: bool,
-    },
-    Problem {
-        status: Option<u16>,
-        detail: String,
-    },
+struct KeyLine {
+    key: String,
+    state: String,
+    cursor: String,
+    #[serde(default)]
+    values: Vec<Version>,
+    context: Option<Context>,
+    etag: Option<String>,
+    paged: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct ProgressLine {
+    deleted: u64,
+    #[serde(default)]
+    spared: u64,
+    done: bool,
+}
+
+#[derive(Deserialize)]
+struct ProblemLine {
+    status: Option<u16>,
+    detail: String,
 }
 
 /// The result of a deletion by prefix.
@@ -183,35 +189,35 @@ impl Client {
         .await?;
         while lines.receive_while_alive().await? {
             while let Some(line) = lines.take() {
-                match self.line(&line, Effect::Write)? {
-                    Line::Progress { deleted, spared, done: true } => {
-                        return Ok(PrefixDeletion { deleted, spared });
-                    }
-                    Line::Progress { deleted, .. } => progress(deleted),
-                    _ => {}
+                let ProgressLine { deleted, spared, done } = self.line(&line, Effect::Write)?;
+                if done {
+                    return Ok(PrefixDeletion { deleted, spared });
                 }
+                progress(deleted);
             }
         }
         Err(self.protocol_error("the deletion has no last line", Effect::Write))
     }
 
-    fn line(&self, line: &[u8], effect: Effect) -> Result<Line, ClientError> {
+    fn line<T: DeserializeOwned>(&self, line: &[u8], effect: Effect) -> Result<T, ClientError> {
+        let error = match serde_json::from_slice(line) {
+            Ok(parsed) => return Ok(parsed),
+            Err(error) => error,
+        };
         let operation = if effect == Effect::Read { "listing" } else { "deletion" };
-        let parsed: Line = serde_json::from_slice(line).map_err(|error| {
-            self.protocol_error(&format!("a line of the {operation} is invalid: {error}"), effect)
-        })?;
-        let Line::Problem { status, detail } = parsed else { return Ok(parsed) };
+        let Ok(ProblemLine { status, detail }) = serde_json::from_slice(line) else {
+            let detail = format!("a line of the {operation} is invalid: {error}");
+            return Err(self.protocol_error(&detail, effect));
+        };
         let mut problem = trailing_problem(status, line, effect);
         problem.detail = format!("the {operation} was cut short: {detail}");
         Err(Box::new(problem).into())
     }
 
     fn parse_list_item(&self, line: &[u8]) -> Result<ListItem, ClientError> {
-        let Line::Key { key, state, cursor, current: fields } = self.line(line, Effect::Read)?
-        else {
-            return Err(self
-                .protocol_error("a line of the listing is invalid: it has no key", Effect::Read));
-        };
+        let KeyLine { key, state, cursor, values, context, etag, paged } =
+            self.line(line, Effect::Read)?;
+        let fields = ObjectFields { values, context, etag, paged };
         let object = fields.paged().is_none().then(|| self.stored_object(fields)).transpose()?;
         Ok(ListItem { entry: KeyEntry { key: key_bytes(&key), state, cursor }, object })
     }

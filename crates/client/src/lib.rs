@@ -55,6 +55,7 @@ mod route;
 mod session;
 mod staleness;
 mod stored;
+mod stored_batch;
 mod stored_object;
 mod strong;
 pub mod timer;
@@ -106,7 +107,8 @@ pub use stored::{
     BucketPartDocument, StoredBucketDocument, StoredBucketsDocument, StoredDocument,
     StoredLevelDocument, StoredPartDocument, StoredPartReport, StoredPrefixDocument,
 };
-pub use stored_object::{Expiry, StoredObject, StoredValue};
+pub use stored_batch::StoredPut;
+pub use stored_object::{Expiry, StoredGet, StoredObject, StoredValue, Yield};
 pub use strong::{Conditions, Decided, Lease, Lock, StrongBucket, Tokens, Versioned};
 pub use tls::{InvalidPem, Tls};
 pub use transport::Client;

@@ -6,10 +6,9 @@ use std::time::{Duration, SystemTime};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::header::{ACCEPT, CONTENT_TYPE};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use http::header::ACCEPT;
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use serde::Deserialize;
-use serde_json::json;
 use stator_core::types::{Document, Kind};
 use stator_db::json as typed_json;
 
@@ -19,8 +18,7 @@ use crate::members::{MAX_PAGE_SIZE, page_query};
 use crate::object::{Context, NewObject, ObjectName, RequestOptions, Written, parse_context};
 use crate::object::{TTL, whole_seconds};
 use crate::outcome::Effect;
-use crate::path::{Query, direct_path, encode};
-use crate::problem::Problem;
+use crate::path::{Query, direct_path};
 use crate::transport::{Call, Client, problem};
 
 const EXPIRES: HeaderName = HeaderName::from_static("stator-expires");
@@ -65,21 +63,39 @@ pub enum Expiry {
     At(SystemTime),
 }
 
-/// One result line of a batch response.
-#[derive(Deserialize)]
-struct Line {
-    status: u16,
-    context: Option<Context>,
-    etag: Option<String>,
-    object: Option<Version>,
-    #[serde(default)]
-    siblings: Vec<Version>,
-    #[serde(default)]
-    problem: serde_json::Value,
+/// One read of [`Client::get_stored_batch`].
+#[derive(Clone, Debug)]
+pub struct StoredGet {
+    /// The bucket.
+    pub bucket: Bytes,
+    /// The key.
+    pub key: Bytes,
+    /// How many replicas to wait for, instead of the bucket's number.
+    pub r: Option<u8>,
+}
+
+impl StoredGet {
+    /// A read of this object.
+    pub fn new(name: ObjectName<'_>, r: Option<u8>) -> Self {
+        Self {
+            bucket: Bytes::copy_from_slice(name.bucket),
+            key: Bytes::copy_from_slice(name.key),
+            r,
+        }
+    }
+}
+
+/// What a tool's put leaves to the writes of others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Yield {
+    /// It loses to the writes of this period.
+    pub period: Duration,
+    /// It fails with `412` if it meets a version that its context doesn't cover.
+    pub is_exclusive: bool,
 }
 
 #[derive(Deserialize)]
-struct Version {
+pub(crate) struct Version {
     value: Option<String>,
     content_type: Option<String>,
     written_at: Option<String>,
@@ -92,11 +108,11 @@ struct Version {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct ObjectFields {
-    values: Vec<Version>,
-    context: Option<Context>,
-    etag: Option<String>,
+    pub(crate) values: Vec<Version>,
+    pub(crate) context: Option<Context>,
+    pub(crate) etag: Option<String>,
     /// The collection's type, if its members were omitted and have to be read separately.
-    paged: Option<String>,
+    pub(crate) paged: Option<String>,
 }
 
 impl ObjectFields {
@@ -140,35 +156,18 @@ impl Client {
     ) -> Result<StoredObject, ClientError> {
         // Use the batch API, because a plain get returns different details for a single value than for
         // siblings.
-        let mut get =
-            json!({ "op": "get", "bucket": encode(name.bucket), "key": encode(name.key) });
-        if let Some(r) = r {
-            get["r"] = r.into();
-        }
-        let mut call = Call::get("/v1/batch".to_owned());
-        (call.method, call.body) = (Method::POST, get.to_string().into());
-        call.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-ndjson"));
-        let line: Line = self.fetch_json(call).await?;
-        let values = line.object.into_iter().chain(line.siblings);
-        let values = values.filter_map(|version| self.stored_value(version).transpose());
-        let values: Vec<StoredValue> = values.collect::<Result<_, _>>()?;
-        let status = StatusCode::from_u16(line.status).unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
-        if values.is_empty() && status != StatusCode::NOT_FOUND {
-            let text = line.problem.to_string();
-            let problem =
-                Problem::from_response(status, &HeaderMap::new(), text.as_bytes(), Effect::Read);
+        match self.get_stored_batch(&[StoredGet::new(name, r)]).await?.remove(0) {
             // The object is too large for a batch.
-            if problem.slug == "typed-invalid" {
-                return match self.get_in_pages(name, r).await {
+            Err(ClientError::Problem(problem)) if problem.slug == "typed-invalid" => {
+                match self.get_in_pages(name, r).await {
                     Err(ClientError::Problem(problem)) if problem.slug == "wrong-type" => {
                         self.get_siblings(name, r).await
                     }
                     result => result,
-                };
+                }
             }
-            return Err(ClientError::Problem(Box::new(problem)));
+            result => result,
         }
-        Ok(StoredObject { context: line.context, etag: line.etag, values })
     }
 
     /// Reads siblings of any size, since a plain get streams them.
@@ -232,7 +231,10 @@ impl Client {
     }
 
     /// Decodes one version. Returns `None` for a deletion.
-    fn stored_value(&self, version: Version) -> Result<Option<StoredValue>, ClientError> {
+    pub(crate) fn stored_value(
+        &self,
+        version: Version,
+    ) -> Result<Option<StoredValue>, ClientError> {
         let invalid = |detail: String| self.protocol_error(&detail, Effect::Read);
         let Some(text) = version.value else { return Ok(None) };
         let value = STANDARD.decode(text).map_err(|error| invalid(format!("a value: {error}")))?;
@@ -261,16 +263,19 @@ impl Client {
         Ok(self.put_with_headers(name, object, extra_headers, context, &options).await?.0)
     }
 
-    /// Like [`Self::store`], but loses to the other writes of the last `period`. Older nodes ignore that.
+    /// Like [`Self::store`], but gives way to other writes. Older nodes ignore that.
     pub async fn store_yielding(
         &self,
         name: ObjectName<'_>,
         value: StoredValue,
         context: Option<&Context>,
-        period: Duration,
+        Yield { period, is_exclusive }: Yield,
     ) -> Result<Written, ClientError> {
         let (object, mut extra_headers) = value.into_request();
         extra_headers.extend([yield_header(period)]);
+        if is_exclusive {
+            extra_headers.insert("stator-exclusive", HeaderValue::from_static("true"));
+        }
         let options = RequestOptions::default();
         Ok(self.put_with_headers(name, object, extra_headers, context, &options).await?.0)
     }

@@ -3,7 +3,8 @@
 //! An acknowledged write is on `dw` disks (by default W), each on behalf of a different owner: either as the
 //! owner's own copy, or as a hint on a fallback. Reading all but `dw` - 1 of the owners is therefore enough,
 //! provided that all their hints were delivered first. An unreachable node counts as missing, and so does an
-//! owner that may still have undelivered hints ([`Survey`]).
+//! owner that may still have undelivered hints ([`Survey`]). A write has its `dw` disks within one region, so each
+//! region may lack that many. The rest is still half of all owners, which every majority of a strong key meets.
 //!
 //! The backup has its own Merkle tree, like a replica (section 4.7 of the paper). A leaf that is equal on all
 //! owners is read from one of them, and its objects are verified against its sum. A divergent leaf is read
@@ -49,7 +50,7 @@ pub struct PartitionCopy {
     partitions: PartitionCount,
     partition: Partition,
     survey: Arc<Survey>,
-    /// How many copies of a write may be missing: W - 1.
+    /// How many copies of a write may be missing in each region: W - 1.
     max_missing: usize,
     /// The leaf sums of the existing backup. Empty if it has no data for this partition.
     backup_sums: Vec<TreeSum>,
@@ -157,7 +158,10 @@ impl PartitionCopy {
         }
         let has_no_sources = self.sources.as_ref().is_none_or(Vec::is_empty);
         let lacks_required = !self.missing.is_disjoint(&self.survey.required);
-        if has_no_sources || lacks_required || self.missing.len() > self.max_missing {
+        if has_no_sources
+            || lacks_required
+            || self.survey.most_in_one_region(&self.missing) > self.max_missing
+        {
             return CopyAction::Missing(self.missing.clone());
         }
         if !self.copied_leaves.is_empty() {

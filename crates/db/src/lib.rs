@@ -65,3 +65,4 @@ pub use scan::{Scan, Throttle, ThrottledScan};
 pub use strong::{Draft, Watch};
 pub use typed::{MAX_DOCUMENT_BYTES, Rescorings, UpdateOutcome, outline};
 pub use values::Lookup;
+pub use yielding::Yield;

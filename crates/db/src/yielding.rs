@@ -7,11 +7,26 @@ use futures_util::future::BoxFuture;
 use stator_core::access::Denied;
 use stator_core::membership::admin::AdminResult;
 use stator_core::object::{BucketName, ObjectKey};
-use stator_core::protocol::request::{ClientResult, Operation, Precedence};
+use stator_core::protocol::request::{ClientResult, NewValue, Operation, Precedence, RequestError};
 use stator_core::ring::view::View;
 use stator_core::time::{ClockOrigin, Instant, Now, Stamp, WallTime};
 
 use crate::{Db, Error, KeyLock, Mutation, MutationOutcome, Node, Preconditions};
+
+/// What a write leaves to those of others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Yield {
+    pub period: Duration,
+    /// Whether a plain put is refused if it meets a version that its context doesn't cover.
+    pub is_exclusive: bool,
+}
+
+impl Yield {
+    /// Whether a write has failed only because it was exclusive.
+    pub const fn explains(self, error: &Error) -> bool {
+        self.is_exclusive && matches!(error, Error::Request(RequestError::TooManySiblings { .. }))
+    }
+}
 
 impl Db<'_> {
     /// Like [`Self::write`], but replaces no value or expiry that was written during the last `period`, unless the context covers it.
@@ -21,27 +36,31 @@ impl Db<'_> {
         key: ObjectKey,
         mutation: Mutation,
         preconditions: Preconditions,
-        period: Duration,
+        Yield { period, is_exclusive }: Yield,
     ) -> Result<MutationOutcome, Error> {
         // While the clocks disagree, a client's write may get the time of the slowest.
         let slowest =
             self.node.view().dissenting_clock.filter(|&clock| clock != ClockOrigin::UNKNOWN);
         let now = Now { instant: self.node.instant(), wall: self.now() }.undisputed_time(slowest);
-        let node = Yielding { node: self.node, since: Stamp::at(now.before(period)) };
+        let node = Yielding { node: self.node, since: Stamp::at(now.before(period)), is_exclusive };
         self.with_node(&node).write(key, mutation, preconditions).await
     }
 }
 
-/// Gives all puts the precedence [`Precedence::Yielding`].
+/// Gives all puts the precedence [`Precedence::Yielding`], or [`Precedence::Exclusive`].
 struct Yielding<'a> {
     node: &'a dyn Node,
     since: Stamp,
+    is_exclusive: bool,
 }
 
 impl Node for Yielding<'_> {
     fn request(&self, mut operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientResult> {
         if let Operation::Put(put) = &mut operation {
-            put.precedence = Precedence::Yielding(self.since);
+            put.precedence = match put.value {
+                NewValue::Value(_) if self.is_exclusive => Precedence::Exclusive(self.since),
+                _ => Precedence::Yielding(self.since),
+            };
         }
         self.node.request(operation, timeout)
     }

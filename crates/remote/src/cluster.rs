@@ -14,8 +14,8 @@ use stator_client::{
     BackupSettings, BucketDocument, BucketList, BucketSettings, ChangeEvent, ChangesQuery, Client,
     ClusterOverview, Conditions, Context, Decided, Detail, Endpoint, Expiry, KeysQuery,
     MemberDocument, NodeReport, ObjectName, RepairsDocument, ReplicaDocument, RequestOptions,
-    RescueRequest, RescueResponse, RingClient, RingOptions, Since, StoredObject, StoredValue,
-    Tokens,
+    RescueRequest, RescueResponse, RingClient, RingOptions, Since, StoredGet, StoredObject,
+    StoredPut, StoredValue, Tokens,
 };
 use stator_core::protocol::copy::{Copied, CopyRequest};
 use stator_core::time::Instant;
@@ -207,6 +207,14 @@ impl Cluster for Http {
         self.client.get_stored_from(name, r).await
     }
 
+    async fn get_many(&self, gets: &[StoredGet]) -> Reply<Vec<Reply<StoredObject>>> {
+        self.client.get_stored_batch(gets).await
+    }
+
+    async fn put_many(&self, puts: &[StoredPut]) -> Reply<Vec<Reply<Option<Context>>>> {
+        self.client.store_batch(puts).await
+    }
+
     async fn tokens(&self, name: ObjectName<'_>) -> Reply<Tokens> {
         self.client.tokens(name).await
     }
@@ -229,8 +237,10 @@ impl Cluster for Http {
         value: &StoredValue,
         context: Option<&Context>,
     ) -> Reply<Option<Context>> {
-        let written = match self.yield_period() {
-            Some(period) => self.client.store_yielding(name, value.clone(), context, period).await,
+        let written = match self.yields_since.map(|since| since.to_yield(self)) {
+            Some(yielding) => {
+                self.client.store_yielding(name, value.clone(), context, yielding).await
+            }
             None => self.client.store(name, value.clone(), context).await,
         };
         Ok(written?.context)
@@ -280,6 +290,23 @@ impl Cluster for Http {
             Some((entry.map(|entry| entry.key), keys))
         });
         keys.boxed()
+    }
+
+    fn objects(
+        &self,
+        bucket: &[u8],
+        prefix: &Bytes,
+    ) -> BoxStream<'static, Reply<(Bytes, StoredObject)>> {
+        let mut keys = self.client.keys(bucket, KeysQuery::default());
+        // A listing in key order needs an index.
+        if !prefix.is_empty() {
+            keys = keys.with_prefix(prefix.clone());
+        }
+        let objects = stream::unfold(keys.with_values(), |mut objects| async move {
+            let next = objects.next().await.transpose()?;
+            Some((next.map(|(entry, object)| (entry.key, object)), objects))
+        });
+        objects.boxed()
     }
 
     fn changes(&self, bucket: &[u8], since: Since) -> BoxStream<'static, Reply<ChangeEvent>> {

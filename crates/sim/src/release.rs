@@ -160,7 +160,7 @@ fn strip_fields_of_0_4(message: &mut ShardMessage) {
         *clock = Stamp::default();
     }
     if let ShardMessage::ForwardPut { body, .. } = message
-        && matches!(body.precedence, Precedence::AtMost(_) | Precedence::Yielding(_))
+        && !matches!(body.precedence, Precedence::Newest | Precedence::AboveSeen)
     {
         body.precedence = Precedence::Newest;
     }

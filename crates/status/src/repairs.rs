@@ -23,11 +23,15 @@ pub fn document(
             entry.wanted = entry.wanted.min(owners.len() as u64);
         }
     }
+    let has_lost_partitions =
+        reports.iter().flatten().any(|report| !report.lost_partitions.is_empty());
     // A node whose disk hangs can't count its hints.
     let reports = reports.iter().map(|report| {
         report.as_ref().filter(|report| !report.disk_stalled).map(|report| &report.node)
     });
     let members: Vec<_> =
         cluster.members.iter().map(|member| cluster::member(member, None)).collect();
-    RepairsDocument::new(&members, reports)
+    let mut document = RepairsDocument::new(&members, reports);
+    document.has_lost_partitions = has_lost_partitions;
+    document
 }

@@ -15,6 +15,7 @@ mod settings;
 pub use archive::{Archive, Conflict, PackNames, ReadError, WriteRate};
 pub use draft::{Draft, Source, start_draft};
 pub use index::{Mismatch, PackIndex};
+pub(crate) use nodes::parse_id;
 pub use outage::Outage;
 pub use save::{BackupJob, save};
 pub use settings::decode_users;

@@ -3,16 +3,21 @@
 mod plan;
 pub mod settings;
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use stator_client::{BucketDocument, BucketSettings, ClientError};
+use stator_core::lifecycle::Databases;
 use stator_core::object::BucketName;
 
-pub(crate) use self::plan::RestorePlan;
-use self::settings::{arguments, number, overrides};
+pub use self::plan::Differences;
+pub(crate) use self::plan::{Reach, RestorePlan};
+use self::settings::{number, overrides};
 use crate::cluster::{Remote, Reply};
-use crate::keys::from_percent;
+use crate::failure::Failure;
+use crate::keys::{format_key, from_percent};
 
 /// An unused bucket name, for which a node reports the default properties.
 const UNUSED_BUCKET: &[u8] = b".stator-export";
@@ -22,11 +27,17 @@ const UNUSED_BUCKET: &[u8] = b".stator-export";
 pub struct Bucket(BucketDocument);
 
 /// A bucket in a backup or an export: its name, and the properties that differ from the defaults.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedBucket {
     /// Percent-encoded.
-    #[serde(rename = "bucket")]
+    #[serde(rename = "bucket", skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
+    /// In the export of a strong bucket, a bound on the versions of the keys that were deleted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub versions_above: Option<u64>,
+    /// Whether Redis clients see this strong bucket as one of the databases 0 to 15.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_database: bool,
     #[serde(flatten)]
     pub settings: BucketSettings,
 }
@@ -40,6 +51,29 @@ impl From<BucketDocument> for Bucket {
 impl Bucket {
     pub async fn fetch(cluster: &Remote, name: &[u8]) -> Reply<Self> {
         cluster.retry(|| cluster.bucket_document(name)).await.map(Self)
+    }
+
+    /// Like [`Self::fetch`], but also finds a bucket that was just created on other nodes.
+    pub(crate) async fn discover(cluster: &Remote, name: &[u8]) -> Reply<Self> {
+        let bucket = Self::fetch(cluster, name).await?;
+        if bucket.exists() {
+            return Ok(bucket);
+        }
+        cluster.retry(|| cluster.buckets()).await?;
+        Self::fetch(cluster, name).await
+    }
+
+    /// Fails if there is no such bucket.
+    pub async fn find(cluster: &Remote, name: &[u8]) -> Result<Self, Failure> {
+        let bucket = Self::discover(cluster, name).await?;
+        if bucket.exists() || !cluster.is_empty(name).await? {
+            return Ok(bucket);
+        }
+        let advice = bucket.replacement().map_or_else(
+            || "`stator bucket list` shows all buckets".to_owned(),
+            |strong| format!("this Redis database is strong: name {strong}"),
+        );
+        Err(Failure::new(format!("there is no bucket {}", format_key(name))).with_advice(advice))
     }
 
     /// Fetches the default properties. There are none if the user may only access certain buckets, in which case all
@@ -80,7 +114,11 @@ impl Bucket {
     }
 
     pub fn has_ttl(&self) -> bool {
-        self.0.get("ttl").is_some_and(|ttl| !ttl.is_null())
+        self.ttl().is_some()
+    }
+
+    pub(crate) fn ttl(&self) -> Option<Duration> {
+        number(&self.0, "ttl").map(Duration::from_secs)
     }
 
     /// For a Redis database that was made strong, the bucket that it uses now.
@@ -102,8 +140,19 @@ impl Bucket {
         number(&self.0, "n")
     }
 
-    pub(crate) fn r(&self) -> Option<u64> {
-        number(&self.0, "r")
+    /// The `r` that finds every write, if the bucket's own could miss one.
+    pub(crate) async fn overlapping_r(&self, cluster: &Remote) -> Reply<Option<u8>> {
+        let r = number(&self.0, "r").unwrap_or(0);
+        let overlap = |n: u64| (n + 1).saturating_sub(self.w().unwrap_or(0));
+        let n = self.n().unwrap_or(0);
+        if self.is_strong() || overlap(n) <= r {
+            return Ok(None);
+        }
+        // A small cluster has fewer replicas than `n`.
+        let members = cluster.retry(|| cluster.members()).await?;
+        let count = members.iter().filter(|member| member.is_up() || member.is_down()).count();
+        let overlap = overlap(n.min(count as u64));
+        Ok((overlap > r).then_some(overlap as u8))
     }
 
     pub(crate) fn w(&self) -> Option<u64> {
@@ -134,26 +183,68 @@ impl Bucket {
         if !self.exists() {
             return String::new();
         }
-        let saved =
-            SavedBucket { name: Some(self.name().to_owned()), settings: self.overrides(defaults) };
-        serde_json::to_string_pretty(&saved).expect("a JSON map always serializes") + "\n"
+        self.save(defaults).encode()
     }
 
-    /// Formats its overrides as arguments for `stator bucket set`. Empty if it was never created.
-    pub fn arguments(&self, defaults: &Self) -> String {
-        if !self.exists() {
-            return String::new();
+    pub(crate) fn save(&self, defaults: &Self) -> SavedBucket {
+        let name = Some(self.name().to_owned());
+        SavedBucket {
+            name,
+            versions_above: None,
+            is_database: false,
+            settings: self.overrides(defaults),
         }
-        let mut overrides = self.overrides(defaults);
-        if self.is_strong() || redis_database(self.name().as_bytes()).is_some() {
-            // Its name decides the conflict rule.
-            overrides.remove("conflicts");
-        }
-        arguments(&overrides)
     }
 }
 
+/// The Redis database below 16 that is this bucket once it has been made strong.
+pub(crate) fn strong_database(name: &[u8]) -> Option<u8> {
+    (0..Databases::COUNT)
+        .find(|&number| BucketName::for_strong_redis_database(number).as_bytes() == name)
+}
+
+/// Makes the Redis database of a strong bucket strong, so that it shows the bucket's keys.
+pub(crate) async fn show_database(
+    cluster: &Remote,
+    name: &[u8],
+    differences: &mut Differences,
+) -> Reply<()> {
+    let Some(database) = strong_database(name) else { return Ok(()) };
+    if cluster
+        .retry(|| cluster.strong_databases())
+        .await?
+        .is_some_and(|list| list.contains(&database))
+    {
+        return Ok(());
+    }
+    convert_database(cluster, database, false, differences).await
+}
+
+pub(crate) async fn convert_database(
+    cluster: &Remote,
+    database: u8,
+    is_dry_run: bool,
+    differences: &mut Differences,
+) -> Reply<()> {
+    let plain = BucketName::for_redis_database(database);
+    // A conversion drops the old bucket, with its properties.
+    let reason = if Bucket::fetch(cluster, plain.as_bytes()).await?.exists() {
+        format!("redis.{database} exists here")
+    } else if !is_dry_run && let Err(error) = cluster.retry(|| cluster.make_strong(database)).await
+    {
+        error.to_string()
+    } else {
+        return Ok(());
+    };
+    differences.errors.push(format!("Redis database {database} was not made strong, so it doesn't show the keys of strong.redis.{database} ({reason}): once it is empty, run `stator bucket make-strong redis.{database}`"));
+    Ok(())
+}
+
 impl SavedBucket {
+    pub fn encode(&self) -> String {
+        serde_json::to_string_pretty(self).expect("a JSON map always serializes") + "\n"
+    }
+
     pub(crate) fn decoded_name(&self) -> Option<Bytes> {
         from_percent(self.name.as_ref()?.as_ref()).ok()
     }

@@ -11,13 +11,13 @@ use std::time::{Duration, SystemTime};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either, select};
-use futures_util::stream::BoxStream;
+use futures_util::stream::{self, BoxStream, Stream};
 use stator_client::types::Update;
 use stator_client::{
     BackupSettings, BucketDocument, BucketList, BucketSettings, ChangeEvent, ClientError,
     ClusterOverview, Conditions, Context, Decided, Detail, Endpoint, Expiry, KeysQuery,
     MemberDocument, NodeReport, ObjectName, RepairsDocument, ReplicaDocument, RescueRequest,
-    RescueResponse, Since, StoredObject, StoredValue, Tokens,
+    RescueResponse, Since, StoredGet, StoredObject, StoredPut, StoredValue, Tokens,
 };
 use stator_core::protocol::copy::{Copied, CopyRequest};
 use stator_core::time::Instant;
@@ -53,11 +53,21 @@ pub enum Attempts {
 pub struct Horizon {
     measured_at: Instant,
     age: Duration,
+    is_exclusive: bool,
 }
 
 impl Horizon {
     pub fn new(host: &dyn Host, age: Duration) -> Self {
-        Self { measured_at: host.instant(), age }
+        Self { measured_at: host.instant(), age, is_exclusive: false }
+    }
+
+    /// Makes a plain put fail if it meets a write that its read has missed.
+    pub const fn exclusive(self) -> Self {
+        Self { is_exclusive: true, ..self }
+    }
+
+    pub fn to_yield(self, host: &dyn Host) -> stator_client::Yield {
+        stator_client::Yield { period: self.age(host), is_exclusive: self.is_exclusive }
     }
 
     pub fn age(self, host: &dyn Host) -> Duration {
@@ -132,8 +142,19 @@ pub trait Cluster: Host {
     ) -> Reply<Decided>;
     async fn tokens(&self, name: ObjectName<'_>) -> Reply<Tokens>;
 
+    /// Reads many objects in one request, and returns a result for each.
+    async fn get_many(&self, gets: &[StoredGet]) -> Reply<Vec<Reply<StoredObject>>>;
+    /// Stores many values in one request, each on its own conditions, and returns a context that covers each.
+    async fn put_many(&self, puts: &[StoredPut]) -> Reply<Vec<Reply<Option<Context>>>>;
+
     /// After an error, the stream goes on behind its last key.
     fn keys(&self, bucket: &[u8], query: KeysQuery) -> BoxStream<'static, Reply<Bytes>>;
+    /// Like [`Self::keys`], with their values.
+    fn objects(
+        &self,
+        bucket: &[u8],
+        prefix: &Bytes,
+    ) -> BoxStream<'static, Reply<(Bytes, StoredObject)>>;
     async fn is_listing_filtered(&self, bucket: &[u8], prefix: &[u8]) -> Reply<bool>;
     /// Ends once it has caught up.
     fn changes(&self, bucket: &[u8], since: Since) -> BoxStream<'static, Reply<ChangeEvent>>;
@@ -203,12 +224,20 @@ impl Remote {
         retry::request(&*self.0, attempt).await
     }
 
-    /// See [`retry::next`].
-    pub(crate) async fn next_key(
+    /// Passes on a listing, and [retries](retry::next) its transient errors.
+    pub(crate) fn listing<T>(
         &self,
-        keys: &mut BoxStream<'static, Reply<Bytes>>,
-    ) -> Reply<Option<Bytes>> {
-        retry::next(&*self.0, keys).await
+        items: BoxStream<'static, Reply<T>>,
+    ) -> impl Stream<Item = Reply<T>> {
+        stream::try_unfold(items, async |mut items| {
+            Ok(retry::next(&*self.0, &mut items).await?.map(|item| (item, items)))
+        })
+    }
+
+    /// Whether a listing of the bucket finds no key.
+    pub(crate) async fn is_empty(&self, bucket: &[u8]) -> Reply<bool> {
+        let mut keys = self.keys(bucket, KeysQuery { limit: Some(1), ..KeysQuery::default() });
+        Ok(retry::next(&*self.0, &mut keys).await?.is_none())
     }
 }
 

@@ -17,9 +17,12 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{Either, select};
 use stator_client::BucketSettings;
+use stator_core::access::{Access, Permission, UserName};
+use stator_core::object::BucketName;
 use stator_core::time::Instant;
 
 use self::session::Session;
+use crate::backup::decode_users;
 use crate::bucket::{Bucket, settings};
 use crate::cluster::Remote;
 use crate::failure::Failure;
@@ -56,6 +59,27 @@ impl BucketCopy {
             self.client.retry(|| self.client.set_bucket(&self.target, &settings)).await?;
         }
         Ok(())
+    }
+
+    /// The users who may do something with the source that they may not do with the target. `None` if the users can't be read.
+    pub async fn locked_out_users(&self) -> Option<Vec<String>> {
+        let access =
+            decode_users(&self.client.backup_settings().await.ok()?.users.unwrap_or_default())?;
+        let [source, target] =
+            [&self.source, &self.target].map(|name| BucketName::new(name.clone()).ok());
+        let (source, target) = source.zip(target)?;
+        let loses = |user: &UserName, permission| {
+            let lacks = |allows: fn(&Access, &UserName, Permission, &BucketName) -> bool| {
+                allows(&access, user, permission, &source)
+                    && !allows(&access, user, permission, &target)
+            };
+            lacks(Access::allows_any) || lacks(Access::allows_all)
+        };
+        let on_keys = [Permission::Read, Permission::Write, Permission::Delete, Permission::List];
+        let users = access.users().map(|(user, _)| user);
+        let locked_out =
+            users.filter(|user| on_keys.into_iter().any(|permission| loses(user, permission)));
+        Some(locked_out.map(ToString::to_string).collect())
     }
 
     /// Copies until the target has all changes from before the call or, if the copy follows, from before `stop`.

@@ -1,18 +1,69 @@
-//! Stores the objects of an import, unless they are already up to date, and judges the errors.
+//! Stores the objects of an import. It replaces only its own earlier writes, and never deletes.
+//!
+//! ```text
+//! decision   what happens to one object
+//! target     a bucket, and whether it may be imported into
+//! journal    what earlier imports have written there
+//! errors     whether an error ends the import
+//! totals     counts, and the exit status
+//! ```
 
+mod decision;
+mod errors;
+mod journal;
+mod target;
 mod totals;
 
-use std::collections::BTreeSet;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use stator_client::{ClientError, ObjectName, Outcome, StoredValue};
-use stator_core::quote::shell_word;
+use futures_util::{StreamExt, TryStreamExt};
+use stator_client::{
+    ClientError, Conditions, Context, KeysQuery, ObjectName, Outcome, StoredObject, StoredValue,
+};
+use stator_core::object::BucketName;
 use tokio::sync::Mutex;
 
+pub use self::decision::Mode;
+use self::decision::{Case, Conflict, Decision};
+pub use self::errors::{Buckets, StoreError};
+pub(crate) use self::errors::{Triage, is_denied};
+pub use self::journal::{BlockFile, JournalFolder};
+use self::journal::{Entry, Slot};
+pub use self::target::io_failure;
+use self::target::{Found, IfLocked, Target};
 pub use self::totals::Totals;
-use crate::cluster::Remote;
+use crate::bucket::{self, Bucket, Differences, Reach, RestorePlan, SavedBucket};
+use crate::cluster::{Horizon, Remote, Reply};
 use crate::failure::Failure;
-use crate::writer::{Marking, NewValues, Writer};
+use crate::keys::format_key;
+use crate::progress::Progress;
+use crate::writer::collection::{
+    differences, into_members, is_one_request, is_typed, of_same_kind,
+};
+use crate::writer::compare::{hash, strong_version};
+use crate::writer::creation::{Creation, create};
+use crate::writer::{Conditional, Marking, NewValues, Writer};
+use crate::{pipeline, versions};
+
+/// Objects that share one of this many locks are stored in their order.
+const LOCKS: usize = 1 << 13;
+/// How much earlier than an object's read a write that it has missed may be dated, by another node's clock.
+const READ_MARGIN: Duration = Duration::from_secs(1);
+
+/// An object read from the source.
+#[derive(Clone, Debug, Default)]
+pub struct Object {
+    pub bucket: Bytes,
+    pub key: Bytes,
+    pub values: Vec<StoredValue>,
+    /// The version that it had as a strong key.
+    pub version: Option<u64>,
+}
 
 /// The outcome of storing an object.
 pub enum StoreOutcome {
@@ -21,29 +72,11 @@ pub enum StoreOutcome {
         /// Whether older siblings were dropped because the bucket keeps only one value.
         newest_only: bool,
     },
+    /// The bucket has these values already.
     Skipped,
+    /// The key isn't missing, and the user has asked only for those that are.
+    Kept,
     Expired,
-}
-
-pub enum StoreError {
-    Failed {
-        reason: String,
-        outcome: Outcome,
-    },
-    /// The user lacks permission. This isn't fatal, since permissions can differ by key prefix.
-    Denied(String),
-    /// The object was not sent, since its bucket is known to be full.
-    BucketFull,
-    /// An error that affects all objects and aborts the import.
-    Fatal(Failure),
-}
-
-/// Whether an import writes to one bucket or several.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Buckets {
-    One,
-    /// A full bucket doesn't end the import.
-    Several,
 }
 
 impl From<&NewValues> for StoreOutcome {
@@ -52,123 +85,387 @@ impl From<&NewValues> for StoreOutcome {
     }
 }
 
-/// Writes to a cluster, and replaces whatever differs there.
-pub struct Importer {
-    pub writer: Writer,
-    buckets: Buckets,
-    /// The operation's name in error messages.
-    pub(crate) operation: &'static str,
-    /// The buckets that have reached their `max_bytes`.
-    full_buckets: Mutex<BTreeSet<Bytes>>,
+/// Where an import's objects come from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Origin {
+    File,
+    /// A file in which each key may occur only once.
+    Records,
+    /// A dump, which counts as an earlier state of any Redis.
+    RedisDump,
+    /// A live Redis with this address, and its bucket. It has all its keys, so those that it lacks were deleted.
+    Redis {
+        address: String,
+        bucket: Bytes,
+    },
 }
 
-impl Importer {
-    pub fn new(cluster: &Remote, buckets: Buckets) -> Self {
-        let writer = Writer::new(cluster.with_confirmed_reads());
-        Self { writer, buckets, operation: "import", full_buckets: Mutex::default() }
+impl Origin {
+    fn id(&self) -> u32 {
+        match self {
+            Self::File | Self::Records => 0,
+            Self::RedisDump => 1,
+            Self::Redis { address, .. } => (hash(&[address.as_bytes()]) as u32).max(2),
+        }
     }
+}
 
-    pub async fn store(
-        &self,
-        bucket: &Bytes,
-        key: &[u8],
-        values: Vec<StoredValue>,
-    ) -> Result<StoreOutcome, StoreError> {
-        match self.try_store(bucket, key, values).await {
-            Ok(outcome) => outcome.ok_or(StoreError::BucketFull),
-            Err(error) => Err(self.classify(bucket, error).await),
+pub struct Options {
+    /// The number of requests at a time.
+    pub jobs: usize,
+    pub mode: Mode,
+    pub buckets: Buckets,
+    pub origin: Origin,
+    pub journals: Box<dyn JournalFolder>,
+}
+
+pub struct Importer<'a> {
+    writer: Writer,
+    options: Options,
+    progress: &'a dyn Progress,
+    triage: Triage,
+    /// Marks the entries of the keys that this run finds in its source.
+    mark: Entry,
+    targets: RefCell<BTreeMap<Bytes, Rc<Target>>>,
+    /// Held while a bucket is opened.
+    opening: Mutex<()>,
+    locks: Vec<Mutex<()>>,
+    /// New versions of strong keys exceed this, once it is set.
+    version_floor: Mutex<Option<u64>>,
+}
+
+impl<'a> Importer<'a> {
+    pub fn new(cluster: &Remote, options: Options, progress: &'a dyn Progress) -> Self {
+        let run = if matches!(options.origin, Origin::Records | Origin::Redis { .. }) {
+            (cluster.random() as u32).max(1)
+        } else {
+            0
+        };
+        Self {
+            writer: Writer::new(cluster.with_confirmed_reads(), options.jobs),
+            triage: Triage::new("import", options.buckets),
+            mark: Entry { origin: options.origin.id(), run, ..Entry::default() },
+            options,
+            progress,
+            targets: RefCell::default(),
+            opening: Mutex::default(),
+            locks: (0..LOCKS).map(|_| Mutex::default()).collect(),
+            version_floor: Mutex::default(),
         }
     }
 
-    /// Decides whether an error affects one object, its bucket or all of them.
-    pub(crate) async fn classify(&self, bucket: &Bytes, error: ClientError) -> StoreError {
-        match error {
-            error if is_full(&error) && self.buckets == Buckets::Several => {
-                if !self.full_buckets.lock().await.insert(bucket.clone()) {
-                    return StoreError::BucketFull;
-                }
-                let advice = bucket_full_advice(bucket);
-                StoreError::refused(format!("{error}; its other objects are left out: {advice}"))
+    /// Gives a bucket the properties and versions of an export. One that is in use keeps its properties.
+    pub async fn prepare(&self, name: &Bytes, saved: SavedBucket) -> Result<(), Failure> {
+        let cluster = self.writer.cluster();
+        let target = self.target(name).await?;
+        let current = Bucket::fetch(cluster, name).await?;
+        let defaults = Bucket::defaults(cluster).await?;
+        let reach = if target.was_empty { Reach::Unset } else { Reach::Nothing };
+        // The node refuses more regions than it has.
+        let plan =
+            RestorePlan { name, current: &current, defaults: &defaults, regions: u64::MAX, reach };
+        let mut differences = Differences::default();
+        let settings = plan.settings(saved.settings, &mut differences);
+        if !settings.is_empty() && differences.errors.is_empty() {
+            plan.apply(cluster, &settings, &mut differences).await?;
+        }
+        if saved.is_database {
+            bucket::show_database(cluster, name, &mut differences).await?;
+        }
+        differences.warnings.iter().for_each(|text| self.progress.warn(text));
+        differences.check()?;
+        self.raise_versions(name, saved.versions_above).await
+    }
+
+    /// Stores an object. Those with the same key are stored in the order in which their futures are first polled.
+    pub async fn store(&self, object: Object) -> Result<StoreOutcome, StoreError> {
+        let _turn = self.locks[hash(&[&object.key]) as usize % LOCKS].lock().await;
+        let result = self.try_store(object).await;
+        if matches!(result, Err(StoreError::Fatal(_))) {
+            self.writer.pipeline.stop();
+        }
+        result
+    }
+
+    /// Ends an import whose source has ended with `result`.
+    pub async fn finish(
+        &self,
+        totals: &mut Totals,
+        mut result: Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let has_ended = result.is_ok() && totals.indeterminate == 0;
+        // After another failure, a key may lack the mark of this run although the source has it.
+        if let Origin::Redis { bucket, .. } = &self.options.origin
+            && result.is_ok()
+            && totals.failed == totals.conflicts
+            && self.options.mode != Mode::Add
+        {
+            result = self.name_deleted(bucket, totals).await;
+        }
+        for target in self.targets.take().values() {
+            result = result.and(target.close(has_ended, self.progress));
+        }
+        result?;
+        self.writer.check_drops().await
+    }
+
+    async fn target(&self, name: &Bytes) -> Result<Rc<Target>, StoreError> {
+        let known = || self.targets.borrow().get(name).cloned();
+        if let Some(target) = known() {
+            return Ok(target);
+        }
+        let _opening = self.opening.lock().await;
+        match known() {
+            Some(target) => Ok(target),
+            None => Box::pin(self.open(name)).await,
+        }
+    }
+
+    async fn open(&self, name: &Bytes) -> Result<Rc<Target>, StoreError> {
+        let cluster = self.writer.cluster();
+        let fetch = async {
+            self.writer.pipeline.check()?;
+            self.writer.watch_drops(name).await?;
+            Found::fetch(cluster, name).await
+        };
+        let found = fetch.await.map_err(|error| self.triage.classify(name, error))?;
+        let if_locked =
+            if self.targets.borrow().is_empty() { IfLocked::Wait } else { IfLocked::Fail };
+        let journals = (&*self.options.journals, if_locked);
+        let target =
+            Target::open(cluster, name, &found, journals, self.options.mode, self.progress).await;
+        let target = Rc::new(target.map_err(StoreError::Fatal)?);
+        self.targets.borrow_mut().insert(name.clone(), Rc::clone(&target));
+        Ok(target)
+    }
+
+    async fn try_store(&self, object: Object) -> Result<StoreOutcome, StoreError> {
+        let Object { bucket, key, values, version } = object;
+        let classify = |error| self.triage.classify(&bucket, error);
+        let target = self.target(&bucket).await?;
+        let source = self.writer.adapt(&bucket, values).await.map_err(classify)?;
+        if source.values.is_empty() {
+            return Ok(StoreOutcome::Expired);
+        }
+        let name = ObjectName { bucket: &bucket, key: &key };
+        let cluster = self.writer.cluster();
+        let before_read = Horizon::new(&**cluster, READ_MARGIN);
+        let found =
+            self.writer.read(name, target.read_quorum, &source.values).await.map_err(classify)?;
+        let mut slot = target.get(&key).map_err(StoreError::Fatal)?;
+        if self.options.origin == Origin::Records && slot.entry.run == self.mark.run {
+            return Err(StoreError::refused(format!(
+                "an earlier record has the key {:?} too, and is kept: choose a --key-field that is unique",
+                format_key(&key)
+            )));
+        }
+        let entry = Entry { origin: self.mark.origin, run: self.mark.run, ..slot.entry };
+        let case = Case {
+            entry,
+            source: &source,
+            found: &found.values,
+            is_in_use: target.is_in_use,
+            now: cluster.now(),
+        };
+        let decision = case.decide(self.options.mode);
+        let outcome = match decision {
+            Decision::Write => {
+                self.raise_versions(&bucket, version).await.map_err(StoreError::Fatal)?;
+                let change =
+                    Change { bucket: &bucket, name, source: &source, found: &found, before_read };
+                return self.write(&target, &mut slot, entry, change).await;
             }
-            error if is_denied(&error) => StoreError::Denied(error.to_string()),
-            // The HTTP library rejects oversized headers itself, without an explanation.
-            ClientError::Problem(problem) if problem.status == 431 => StoreError::refused(
-                "its metadata has too many entries or more than 16 KiB: move it into the value"
-                    .to_owned(),
-            ),
-            error => match fatal_error(self.operation, &error, bucket) {
-                Some(failure) => StoreError::Fatal(failure),
-                None => StoreError::Failed { reason: error.to_string(), outcome: error.outcome() },
-            },
-        }
+            Decision::Equal => Ok(StoreOutcome::Skipped),
+            Decision::Keep => Ok(StoreOutcome::Kept),
+            Decision::Conflict(conflict) => Err(conflict_error(&key, conflict)),
+        };
+        let is_own = decision == Decision::Equal
+            && (self.options.mode == Mode::Overwrite || entry.owns(&found.values));
+        let entry = match decision {
+            _ if is_own => entry.adopting(&found.values),
+            Decision::Keep | Decision::Conflict(Conflict::Deleted) if found.values.is_empty() => {
+                entry.deleted(&source.values)
+            }
+            _ => entry.leaving(&found.values),
+        };
+        target.set(&mut slot, entry).map_err(StoreError::Fatal)?;
+        outcome
     }
 
-    /// Stores an object. Returns `None` if it needs writing but its bucket is known to be full.
-    async fn try_store(
+    /// Records the write first, in case the process dies meanwhile.
+    async fn write(
         &self,
-        bucket: &Bytes,
-        key: &[u8],
-        values: Vec<StoredValue>,
-    ) -> Result<Option<StoreOutcome>, ClientError> {
-        let object = self.writer.adapt(bucket, values).await?;
-        if object.values.is_empty() {
-            return Ok(Some(StoreOutcome::Expired));
+        target: &Target,
+        slot: &mut Slot,
+        entry: Entry,
+        change: Change<'_>,
+    ) -> Result<StoreOutcome, StoreError> {
+        let Change { bucket, name, source, .. } = change;
+        if self.triage.is_full(bucket) {
+            return Err(StoreError::NotSent);
         }
-        self.writer.watch_drops(bucket).await?;
-        let name = ObjectName { bucket, key };
-        let existing = self.writer.read(name, None).await?;
-        if object.equals(&existing.values) {
-            return Ok(Some(StoreOutcome::Skipped));
+        let mut set = |entry| target.set(slot, entry).map_err(StoreError::Fatal);
+        let intent = entry.intending(&source.values);
+        set(intent)?;
+        let context = match self.send(change).await {
+            Ok(Ok(context)) => context,
+            Ok(Err(conflict)) => return set(entry).and(Err(conflict_error(name.key, conflict))),
+            Err(error) => {
+                if error.outcome() == Outcome::Refused && is_one_request(&source.values) {
+                    set(entry)?;
+                }
+                return Err(self.triage.classify(bucket, error));
+            }
+        };
+        match self.writer.read_back(name, target.read_quorum, source, context.as_ref()).await {
+            Ok(stored) => set(intent.settled(&source.values, &stored))?,
+            // It is stored, and the next import recognises it by its values.
+            Err(_) => set(intent.leaving(&source.values))?,
         }
-        if self.full_buckets.lock().await.contains(bucket) {
-            return Ok(None);
+        Ok(StoreOutcome::from(source))
+    }
+
+    /// Replaces what the read has found, and nothing that was written since.
+    async fn send(&self, change: Change<'_>) -> Reply<Result<Option<Context>, Conflict>> {
+        let Change { bucket, name, source, found, before_read } = change;
+        let spares_others = self.options.mode != Mode::Overwrite;
+        if BucketName::is_strong_name(bucket) {
+            let conditions =
+                Conditions { version: spares_others.then(|| strong_version(found)), fence: None };
+            let outcome = self.writer.write_if(name, source.values.first(), conditions).await?;
+            return Ok(if outcome == Conditional::Done {
+                Ok(None)
+            } else {
+                Err(Conflict::Changed)
+            });
         }
-        self.writer
-            .replace(name, &object.values, existing.context.as_ref(), Marking::Unmarked)
-            .await?;
-        Ok(Some(StoreOutcome::from(&object)))
+        let context = found.context.as_ref();
+        match (&source.values[..], &found.values[..]) {
+            _ if !spares_others => {}
+            ([value], found) if !is_typed(value) && !found.iter().any(is_typed) => {
+                let writer = self.writer.yielding(before_read.exclusive());
+                return match writer.replace(name, &source.values, context, Marking::Unmarked).await
+                {
+                    Err(ClientError::Problem(problem)) if problem.status == 412 => {
+                        Ok(Err(Conflict::Changed))
+                    }
+                    result => result.map(Ok),
+                };
+            }
+            ([value], []) => return Box::pin(self.create_typed(change, value)).await,
+            ([value], [old]) => {
+                // A put would also remove the members that others are adding.
+                if let Some((container, members, new)) = of_same_kind(old, value) {
+                    self.writer
+                        .update(name, &differences(container, members, &into_members(new)))
+                        .await?;
+                    let expiry = self.writer.resolve(bucket, value.expiry).await?;
+                    if expiry != old.expiry {
+                        self.writer.expire(name, expiry).await?;
+                    }
+                    return Ok(Ok(None));
+                }
+            }
+            _ => {}
+        }
+        self.writer.replace(name, &source.values, context, Marking::Unmarked).await.map(Ok)
+    }
+
+    /// Merges with a value that an application creates at the same time.
+    async fn create_typed(
+        &self,
+        change: Change<'_>,
+        value: &StoredValue,
+    ) -> Reply<Result<Option<Context>, Conflict>> {
+        let expiry = self.writer.resolve(change.bucket, value.expiry).await?;
+        let values = [StoredValue { expiry, ..value.clone() }];
+        let writer = self.writer.yielding(change.before_read);
+        let creation = create(&writer, change.name, &values, change.found.context.as_ref()).await?;
+        Ok(if creation == Creation::Done { Ok(None) } else { Err(Conflict::Changed) })
+    }
+
+    /// Makes the new versions of a strong bucket exceed one that its source has had.
+    async fn raise_versions(&self, bucket: &[u8], version: Option<u64>) -> Result<(), Failure> {
+        let Some(version) = version else { return Ok(()) };
+        if !BucketName::is_strong_name(bucket) {
+            return Ok(());
+        }
+        let mut floor = self.version_floor.lock().await;
+        if floor.is_some_and(|floor| version <= floor) {
+            return Ok(());
+        }
+        self.writer.pipeline.check()?;
+        let raised = Box::pin(versions::raise_with_margin(self.writer.cluster(), version)).await;
+        let excess = raised.map_err(|failure| {
+            Failure::new(format!(
+                "{} could repeat its source's fencing tokens: {failure}",
+                format_key(bucket)
+            ))
+            .with_advice(
+                "import it with the cluster and monitor permissions, while all members are up",
+            )
+        })?;
+        if let Some(excess) = excess {
+            return Err(Failure::new(excess));
+        }
+        *floor = Some(version.saturating_add(versions::VERSION_MARGIN));
+        Ok(())
+    }
+
+    /// Names the keys that an earlier import has brought from this Redis, and that it no longer has.
+    async fn name_deleted(&self, bucket: &Bytes, totals: &mut Totals) -> Result<(), Failure> {
+        let target = self.target(bucket).await?;
+        if !target.is_known {
+            return Ok(());
+        }
+        let cluster = self.writer.cluster();
+        let check = async |key: Result<Bytes, Failure>| {
+            let key = key?;
+            let mut slot = target.get(&key)?;
+            let entry = slot.entry;
+            let is_from_here = [self.mark.origin, Origin::RedisDump.id()].contains(&entry.origin);
+            if !is_from_here || entry.run == self.mark.run {
+                return Ok(None);
+            }
+            let name = ObjectName { bucket, key: &key };
+            let found = self.writer.read(name, target.read_quorum, &[]).await?;
+            if !entry.owns(&found.values) {
+                return Ok(None);
+            }
+            // The user is told to delete it, which must not keep out a key that Redis creates again.
+            target.set(&mut slot, Entry { expires_at: 0, ..entry })?;
+            Ok::<_, Failure>(Some(key))
+        };
+        let keys = cluster.listing(cluster.keys(bucket, KeysQuery::default())).map_err(
+            |error: ClientError| {
+                Failure::new(format!(
+                    "the keys that Redis has deleted since the last import are unknown: {error}"
+                ))
+                .with_advice("this needs the list permission; --add leaves it out")
+            },
+        );
+        let mut results = pin!(pipeline::run(keys.map(check), self.options.jobs));
+        while let Some(result) = results.next().await {
+            if let Some(key) = result? {
+                totals.gone += 1;
+                self.progress
+                    .failed(&format_key(&key), "Redis has deleted it since an earlier import");
+            }
+        }
+        Ok(())
     }
 }
 
-/// Returns the failure that aborts an import, if `error` would affect every other object in the bucket.
-pub fn fatal_import_error(error: &ClientError, bucket: &[u8]) -> Option<Failure> {
-    fatal_error("import", error, bucket)
+/// A write that has been decided.
+#[derive(Clone, Copy)]
+struct Change<'a> {
+    bucket: &'a Bytes,
+    name: ObjectName<'a>,
+    source: &'a NewValues,
+    found: &'a StoredObject,
+    before_read: Horizon,
 }
 
-fn fatal_error(operation: &str, error: &ClientError, bucket: &[u8]) -> Option<Failure> {
-    let retry_advice =
-        format!("run the same {operation} again: objects already stored are skipped");
-    let advice = match error {
-        // The node was unreachable, or a read timed out, on every attempt.
-        ClientError::Unreachable { .. }
-        | ClientError::TimedOut { outcome: Outcome::Refused, .. } => retry_advice,
-        ClientError::Problem(problem) if problem.status == 401 => error.advice()?,
-        ClientError::Problem(problem) if problem.slug == "foreign-host" => retry_advice,
-        _ if is_full(error) => format!("{}, and {retry_advice}", bucket_full_advice(bucket)),
-        _ => return None,
-    };
-    Some(Failure::new(format!("the {operation} has stopped: {error}")).with_advice(advice))
-}
-
-pub fn is_denied(error: &ClientError) -> bool {
-    matches!(error, ClientError::Problem(problem) if problem.slug == "no-right")
-}
-
-fn is_full(error: &ClientError) -> bool {
-    matches!(error, ClientError::Problem(problem) if problem.slug == "bucket-full")
-}
-
-fn bucket_full_advice(bucket: &[u8]) -> String {
-    let bucket = shell_word(bucket);
-    format!("delete objects or raise the limit with `stator bucket set {bucket} max_bytes=SIZE`")
-}
-
-impl StoreError {
-    pub const fn refused(reason: String) -> Self {
-        Self::Failed { reason, outcome: Outcome::Refused }
-    }
-
-    pub fn panicked() -> Self {
-        Self::refused("it triggers a bug in Stator: please report it".to_owned())
-    }
+fn conflict_error(key: &[u8], conflict: Conflict) -> StoreError {
+    StoreError::Conflict(format!("the key {} {conflict}", format_key(key)))
 }

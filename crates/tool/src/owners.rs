@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use stator_client::{
-    ClientError, Detail, Head, MemberDocument, ObjectName, ReplicaDocument, VersionDocument, human,
-};
+use stator_client::{ClientError, Detail, ObjectName, ReplicaDocument};
 
 use crate::cluster::Remote;
 use crate::survey;
@@ -19,19 +17,10 @@ pub struct Owners {
 impl Owners {
     /// Lists the members through `client`, and keeps those that respond.
     pub async fn discover(client: &Remote) -> Result<Self, ClientError> {
-        let reachable: Vec<MemberDocument> = match survey::query_status(client, Detail::Sums).await
-        {
-            Ok(survey) => {
-                let reachable = survey.nodes.into_iter().filter(|node| node.response.is_ok());
-                reachable.map(|node| node.member).collect()
-            }
-            // A user may be allowed to export without being allowed to see the cluster's status.
-            Err(ClientError::Problem(problem)) if problem.status == 403 => {
-                client.members().await?.into_iter().filter(MemberDocument::is_up).collect()
-            }
-            Err(error) => return Err(error),
-        };
-        let members = reachable.into_iter().filter_map(|member| {
+        let nodes = survey::query_status(client, Detail::Sums).await?.nodes;
+        let reachable =
+            nodes.into_iter().filter(|node| node.response.is_ok()).map(|node| node.member);
+        let members = reachable.filter_map(|member| {
             let node = client.member(&member, None).ok()?;
             Some((member.id, node))
         });
@@ -55,28 +44,5 @@ impl Owners {
             }
         }
         if copies.is_empty() { Err(reason) } else { Ok(copies) }
-    }
-
-    /// Returns the expiry of a fetched object in RFC 3339, or `None` if it never expires.
-    pub async fn expiry(
-        &self,
-        name: ObjectName<'_>,
-        head: &Head,
-    ) -> Result<Option<String>, String> {
-        // The ETag of a single-version object is its state's digest. Try the connected node first, since it
-        // usually has that state.
-        let tag = head.etag.as_deref().unwrap_or_default().trim_matches('"');
-        let local = self.client.replica(name).await.map_err(|error| error.to_string())?;
-        if let Some(state) = local.state.filter(|state| state.digest == tag) {
-            return Ok(state.siblings.into_iter().find_map(|version| version.expires_at));
-        }
-        let now = human::rfc3339(self.client.now());
-        let is_live = |version: &VersionDocument| {
-            !version.deleted && version.expires_at.as_ref().is_none_or(|at| *at > now)
-        };
-        let states = self.copies(name).await?.into_iter().filter_map(|copy| copy.state);
-        let live_versions = states.flat_map(|state| state.siblings).filter(is_live);
-        let newest = live_versions.max_by(|a, b| a.written_at.cmp(&b.written_at));
-        Ok(newest.ok_or("none of its replicas has it any more")?.expires_at)
     }
 }

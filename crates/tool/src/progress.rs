@@ -5,6 +5,9 @@ pub trait Progress {
     /// Counts processed objects, whether copied or skipped.
     fn advance(&self, objects: u64);
 
+    /// Announces roughly how many more objects there are, for an estimate of the time left.
+    fn expect(&self, _objects: u64) {}
+
     /// Reports an object that could not be copied. Not called for failures that are returned with the totals.
     fn failed(&self, name: &str, reason: &str);
 

@@ -24,7 +24,11 @@ const RECONNECT_TIME: Duration = Duration::from_secs(10);
 /// The smallest default, among buckets with several replicas.
 const DEFAULT_WRITE_QUORUM: usize = 2;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const EXPORT_ADVICE: &str = "once `stator verify` succeeds, run it again";
+const EXPORT_ADVICE: &str =
+    "once `stator verify` succeeds, run it again; --partial exports what can be found now";
+const LOST: &str = "the objects of partitions that all owners had lost";
+const LOSS_ADVICE: &str =
+    "restore them or decide to do without, and run `stator cluster acknowledge-loss`";
 const SKIP_ADVICE: &str = "once `stator verify` succeeds, run the copy again with --skip-repairs";
 
 /// Returns once a read quorum finds every earlier write that a running member has. The output names the other members.
@@ -32,6 +36,9 @@ pub(crate) async fn wait(
     client: &Remote,
     progress: &impl Progress,
 ) -> Result<BTreeSet<String>, Failure> {
+    if has_lost_partitions(client).await? {
+        return Err(Failure::new(format!("the copy may lack {LOST}")).with_advice(LOSS_ADVICE));
+    }
     let mut down = down_members(client).await?;
     loop {
         wait_for_members(client, progress).await?;
@@ -46,6 +53,10 @@ pub(crate) async fn wait(
     }
 }
 
+async fn has_lost_partitions(client: &Remote) -> Result<bool, ClientError> {
+    Ok(client.retry(|| client.repairs()).await?.is_some_and(|repairs| repairs.has_lost_partitions))
+}
+
 async fn down_members(client: &Remote) -> Result<BTreeSet<String>, ClientError> {
     let members = client.retry(|| client.members()).await?;
     Ok(members.into_iter().filter(MemberDocument::is_down).map(|member| member.name).collect())
@@ -57,10 +68,9 @@ async fn wait_for_owners(client: &Remote, progress: &impl Progress) -> Result<()
     match wait_for_complete_partitions(client, TIMEOUT).await {
         Ok(true) => Ok(()),
         Ok(false) => Err(unchecked("a member is down, and the others still differ")),
-        Err(error) if is_denied(&error) => {
-            progress.warn("a member is down, so some recent writes may be left out: only a user with the monitor permission can check that");
-            Ok(())
-        }
+        Err(error) if is_denied(&error) => Err(unchecked(
+            "a member is down, and only a user with the monitor permission can check the others",
+        )),
         Err(error) => Err(error.into()),
     }
 }
@@ -102,44 +112,52 @@ async fn wait_for_members(client: &Remote, progress: &impl Progress) -> Result<(
     }
 }
 
-/// Whether an export that begins now finds all earlier writes.
+/// Whether this region has the earlier writes of the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[must_use]
-pub enum Coverage {
+enum Coverage {
     Complete,
-    /// The members that could tell don't answer. The user was warned.
+    /// The members that could tell don't answer.
     Unknown,
     /// Other regions still hold earlier writes for this one.
     Behind,
 }
 
-impl Coverage {
-    /// The verdict after an export, which is of use even without some writes.
-    pub fn check(self) -> Result<(), Failure> {
-        if self != Self::Behind {
-            return Ok(());
-        }
-        Err(Failure::new("the export is not complete, since this region lags behind the others")
-            .with_advice(EXPORT_ADVICE))
+/// Fails unless an export that begins afterwards finds all earlier writes. Those of a weak bucket may be on a single disk.
+pub async fn wait_for_export(
+    client: &Remote,
+    is_weak: bool,
+    progress: &impl Progress,
+) -> Result<(), Failure> {
+    if has_lost_partitions(client).await? {
+        return Err(Failure::new(format!("nothing was exported, since it could lack {LOST}"))
+            .with_advice(format!(
+                "{LOSS_ADVICE}; --partial exports what is left, and deletes no file"
+            )));
     }
-}
-
-pub async fn wait_for_export(client: &Remote, progress: &impl Progress) -> Coverage {
-    let regions = wait_until_caught_up(client, progress).await;
-    let gap = match client.timeout(EXPORT_TIMEOUT, wait(client, progress)).await {
-        _ if regions == Coverage::Behind => return regions,
-        None | Some(Err(_)) => "writes that still lie in hints".to_owned(),
-        Some(Ok(down)) if down.len() >= DEFAULT_WRITE_QUORUM => {
-            format!("writes that only {} have", name_list(down))
-        }
-        Some(Ok(_)) if regions == Coverage::Unknown => "recent writes of other regions".to_owned(),
-        Some(Ok(_)) => return Coverage::Complete,
+    let write_quorum = if is_weak { 1 } else { DEFAULT_WRITE_QUORUM };
+    let gap = match wait_until_caught_up(client, progress).await {
+        Coverage::Behind => "writes of other regions, since this one lags behind".to_owned(),
+        Coverage::Unknown => "recent writes of other regions".to_owned(),
+        Coverage::Complete => match client.timeout(EXPORT_TIMEOUT, wait(client, progress)).await {
+            None => "writes that still lie in hints".to_owned(),
+            Some(Err(failure)) => {
+                return Err(Failure::new(format!(
+                    "nothing was exported, since {}",
+                    failure.cause()
+                ))
+                .with_advice(EXPORT_ADVICE));
+            }
+            Some(Ok(down)) if down.len() >= write_quorum => {
+                format!("writes that only {} have", name_list(down))
+            }
+            Some(Ok(_)) => return Ok(()),
+        },
     };
-    progress.warn(&format!("the export may lack {gap}: {EXPORT_ADVICE}"));
-    Coverage::Unknown
+    Err(Failure::new(format!("nothing was exported, since it could lack {gap}"))
+        .with_advice(EXPORT_ADVICE))
 }
 
-/// Waits until this region's lag is shorter than the wait. A user who may not see the lag exports the region as it is.
+/// Waits until this region's lag is shorter than the wait. A user who may not see the lag sees only who is down.
 async fn wait_until_caught_up(client: &Remote, progress: &impl Progress) -> Coverage {
     let started = client.instant();
     let mut is_behind = false;
@@ -147,7 +165,12 @@ async fn wait_until_caught_up(client: &Remote, progress: &impl Progress) -> Cove
         let waited = client.elapsed(started);
         let lag = match query_reports_through(client).await {
             Ok(report) => local_lag(&report),
-            Err(error) if is_denied(&error) => return Coverage::Complete,
+            Err(error) if is_denied(&error) => {
+                let is_connected = distant_members(client)
+                    .await
+                    .is_ok_and(|members| !members.iter().any(MemberDocument::is_down));
+                is_connected.then_some(Duration::ZERO)
+            }
             Err(_) => None,
         };
         match lag {
@@ -179,12 +202,10 @@ pub(crate) async fn wait_for_regions(
     client: &Remote,
     progress: &impl Progress,
 ) -> Result<(), Failure> {
-    let members = client.retry(|| client.all_members()).await?;
-    let local = client.retry(|| client.members()).await?;
-    let is_local = |member: &MemberDocument| local.iter().any(|other| other.id == member.id);
-    if members.iter().all(|member| member.is_joining() || member.is_removed() || is_local(member)) {
+    if distant_members(client).await?.is_empty() {
         return Ok(());
     }
+    let members = client.retry(|| client.all_members()).await?;
     progress.note("waiting for the writes of other regions");
     let timeout =
         if members.iter().any(MemberDocument::is_down) { Duration::ZERO } else { TIMEOUT };
@@ -197,8 +218,17 @@ pub(crate) async fn wait_for_regions(
         .with_advice(SKIP_ADVICE))
 }
 
+/// The members of the other regions.
+async fn distant_members(client: &Remote) -> Result<Vec<MemberDocument>, ClientError> {
+    let mut members = client.retry(|| client.all_members()).await?;
+    let local = client.retry(|| client.members()).await?;
+    let is_local = |member: &MemberDocument| local.iter().any(|other| other.id == member.id);
+    members.retain(|member| !member.is_joining() && !member.is_removed() && !is_local(member));
+    Ok(members)
+}
+
 fn unchecked(reason: &str) -> Failure {
-    Failure::new(format!("the copy may lack writes that still lie in hints: {reason}"))
+    Failure::new(format!("the result may lack writes that still lie in hints: {reason}"))
         .with_advice(SKIP_ADVICE)
 }
 

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::{StreamExt, stream};
 use serde::Serialize;
+use stator_client::human::counted;
 use stator_client::{ClientError, Detail, ObjectName, RescueRequest, RescueResponse, RescueSource};
 use stator_core::object::{BucketName, ObjectKey};
 use stator_core::offline::{OfflineObject, OfflineRows};
@@ -418,6 +419,31 @@ impl Rescue<'_> {
 }
 
 impl Totals {
+    /// Fails unless the cluster has everything that the node had, or something newer.
+    pub fn check(&self) -> Result<(), Failure> {
+        let lost = self.failed + self.unreadable;
+        let (text, advice) = if lost > 0 {
+            let detail = match self.unreadable {
+                0 => String::new(),
+                count => format!(", {count} of them so damaged that their names are unknown"),
+            };
+            let text = format!("{lost} objects could not be restored{detail}");
+            (text, "run the command again: restored objects are skipped")
+        } else if self.is_incomplete {
+            let text = "a part of the directory was not read, so objects may be missing";
+            (text.to_owned(), "see the warnings above")
+        } else if self.doubtful > 0 {
+            let text = format!("{} skipped", counted(self.doubtful, "object"));
+            (text, "check them, and add --with-doubtful to restore them")
+        } else if self.not_deleted > 0 {
+            let text = format!("{} not applied", counted(self.not_deleted, "delete"));
+            (text, "check those objects, and delete them by hand")
+        } else {
+            return Ok(());
+        };
+        Err(Failure::new(text).with_advice(advice))
+    }
+
     /// Counts a row, and names it if the cluster may still differ from it.
     fn record(
         &mut self,
@@ -460,4 +486,22 @@ fn display_name(key: &ObjectKey) -> String {
     let (bucket, name) = (format_key(key.bucket().as_bytes()), format_key(key.key().as_bytes()));
     let member = key.member().map(|(_, name)| format!(", member {}", format_key(&name)));
     format!("{bucket}/{name}{}", member.unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn whatever_is_left_out_fails_a_rescue() {
+        for totals in [
+            Totals { unreadable: 2, ..Totals::default() },
+            Totals { doubtful: 2, ..Totals::default() },
+            Totals { not_deleted: 2, ..Totals::default() },
+        ] {
+            let failure = totals.check().expect_err("two objects differ");
+            assert!(failure.cause().starts_with("2 "), "{failure}");
+        }
+        assert!(Totals { superseded: 2, ..Totals::default() }.check().is_ok());
+    }
 }

@@ -1,9 +1,10 @@
 //! Restores a backup's objects into a cluster, which may be empty or in use.
 //!
 //! Objects are restored as new writes. Keys deleted before the backup stay deleted, and values written since
-//! count as newer. Strong keys get versions above the backup's highest, with a margin for versions issued
+//! count as newer. A value that the backup's version supersedes, as after a lost disk, is replaced. Strong keys get versions above the backup's highest, with a margin for versions issued
 //! after the backup.
 
+mod age;
 mod buckets;
 mod horizon;
 mod newer;
@@ -11,15 +12,12 @@ mod object;
 mod store;
 
 use std::collections::BTreeMap;
-use std::ffi::OsStr;
-use std::fmt;
-use std::os::unix::ffi::OsStrExt;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt, stream};
 use serde::Serialize;
 use stator_client::ClientError;
 use stator_client::human::counted;
@@ -28,17 +26,22 @@ use stator_core::object::{BucketName, ObjectKey};
 
 use self::newer::BackupKeys;
 use self::object::Object;
-use self::store::{RestoreError, RestoreOutcome};
+use self::store::{RestoreError, RestoreOutcome, SavedRows};
 use crate::backup::format::{Backup, PackedObject};
-use crate::backup::{Archive, PackIndex, ReadError};
+use crate::backup::{Archive, PackIndex, ReadError, parse_id};
 use crate::bucket::SavedBucket;
+use crate::cluster::{Horizon, Remote, Reply};
 use crate::failure::Failure;
-use crate::keys::{format_key, from_percent};
+use crate::keys::format_key;
+use crate::pipeline;
 use crate::progress::Progress;
+use crate::selector::Selector;
 
-pub use self::buckets::{Differences, prepare, strong_replacements};
+pub use self::buckets::{prepare, strong_replacements};
 pub use self::newer::check_listable;
 pub use self::store::{Action, Restore};
+
+pub const RETRY_ADVICE: &str = "run it again: what was restored is kept";
 
 /// Counts of a backup's objects, by outcome.
 #[derive(Default, Serialize)]
@@ -55,6 +58,8 @@ pub struct Totals {
     pub failed: u64,
     /// Objects in unreadable packs, whether or not they were selected for the restore.
     pub damaged: u64,
+    #[serde(skip)]
+    has_damaged_pack: bool,
     /// The error for a file that could not be fetched but may be intact.
     #[serde(skip)]
     pub unreadable: Option<Failure>,
@@ -64,41 +69,47 @@ pub struct Totals {
     contained: Option<BackupKeys>,
 }
 
-/// Selects a bucket, or its keys with a given prefix.
-pub struct Selector {
-    bucket: Bytes,
-    prefix: Bytes,
-    /// Whether anything in the backup has matched.
-    has_matched: AtomicBool,
+impl Totals {
+    /// Fails unless every selected object is in the cluster, or something newer.
+    pub fn check(&self, selectors: &[Selector]) -> Result<(), Failure> {
+        let count = counted(self.failed + self.damaged, "object");
+        // An unreadable pack's buckets are unknown, so for a partial restore the count is an upper bound.
+        let qualifier = if selectors.is_empty() { "" } else { "up to " };
+        if let Some(failure) = &self.unreadable {
+            let advice = failure.advice().unwrap_or("fix the errors above");
+            return Err(Failure::new(format!(
+                "{qualifier}{count} could not be restored: packs can't be read"
+            ))
+            .with_advice(format!("{advice}; then {RETRY_ADVICE}")));
+        }
+        if self.has_damaged_pack {
+            return Err(Failure::new(format!(
+                "{qualifier}{count} could not be restored: the backup is damaged"
+            ))
+            .with_advice(
+                "find an intact one with `stator backup verify`, and restore the rest with --at",
+            ));
+        }
+        if self.failed > 0 {
+            return Err(Failure::new(format!("{count} could not be restored"))
+                .with_advice(format!("fix the errors above, and {RETRY_ADVICE}")));
+        }
+        Ok(())
+    }
 }
 
-impl Selector {
-    /// Parses `BUCKET` or `BUCKET/PREFIX`.
-    pub fn parse(text: &OsStr) -> Self {
-        let text = text.as_bytes();
-        let slash = text.iter().position(|&byte| byte == b'/');
-        let (bucket, prefix) = slash.map_or((text, &b""[..]), |i| (&text[..i], &text[i + 1..]));
-        Self {
-            // The bucket is percent-encoded as in listings, since its name may contain a slash.
-            bucket: from_percent(OsStr::from_bytes(bucket))
-                .unwrap_or_else(|_| Bytes::copy_from_slice(bucket)),
-            prefix: Bytes::copy_from_slice(prefix),
-            has_matched: AtomicBool::new(false),
-        }
-    }
+/// Whether the backup is one of this cluster.
+async fn is_own(cluster: &Remote, backup: &Backup) -> Reply<bool> {
+    let id = cluster.retry(|| cluster.cluster_id()).await?.unwrap_or_default();
+    let members = cluster.retry(|| cluster.all_members()).await?;
+    let members: Vec<u64> =
+        members.iter().filter_map(|member| Some(parse_id(&member.id)?.get())).collect();
+    Ok(!backup.members.is_empty() && backup.is_of_cluster(&id, &members))
+}
 
-    /// Whether anything in the backup has matched so far.
-    pub fn has_matched(&self) -> bool {
-        self.has_matched.load(Ordering::Relaxed)
-    }
-
-    pub const fn bucket(&self) -> &Bytes {
-        &self.bucket
-    }
-
-    fn matches(&self, name: &ObjectKey) -> bool {
-        *name.bucket().as_bytes() == self.bucket && name.key().as_bytes().starts_with(&self.prefix)
-    }
+/// The generation of each bucket in the backup that had ever been dropped.
+fn generations(backup: &Backup) -> BTreeMap<&Bytes, u64> {
+    backup.drops.iter().map(|drops| (&drops.bucket, drops.count)).collect()
 }
 
 /// Returns whether to restore an object. Marks every matching selector, since selectors may overlap.
@@ -118,13 +129,6 @@ fn selected_prefixes(selectors: &[Selector], bucket: &[u8]) -> Vec<Bytes> {
         .map(|selector| selector.prefix.clone())
         .chain(selectors.is_empty().then(Bytes::new))
         .collect()
-}
-
-impl fmt::Display for Selector {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&format_key(&self.bucket))?;
-        if self.prefix.is_empty() { Ok(()) } else { write!(f, "/{}", format_key(&self.prefix)) }
-    }
 }
 
 fn saved_buckets(backup: &Backup) -> impl Iterator<Item = SavedBucket> {
@@ -208,7 +212,7 @@ pub async fn run<P: Progress>(
     archive: &dyn Archive,
     backup: &Backup,
     selectors: &[Selector],
-    restore: &Arc<Restore>,
+    restore: &Restore,
     totals: &mut Totals,
     failures: &mut Vec<(String, String)>,
     progress: impl FnOnce(u64) -> P,
@@ -230,7 +234,7 @@ async fn restore_objects<P: Progress>(
     target: &dyn Archive,
     backup: &Backup,
     selectors: &[Selector],
-    restore: &Arc<Restore>,
+    restore: &Restore,
     totals: &mut Totals,
     failures: &mut Vec<(String, String)>,
     progress: impl FnOnce(u64) -> P,
@@ -238,8 +242,8 @@ async fn restore_objects<P: Progress>(
     let cluster = restore.writer.cluster();
     let packs = PackIndex::for_backup(backup)?;
     let horizon = horizon::find(cluster, backup).await;
-    let drops: BTreeMap<&Bytes, u64> =
-        backup.drops.iter().map(|drops| (&drops.bucket, drops.count)).collect();
+    let drops = generations(backup);
+    let is_own = is_own(cluster, backup).await?;
     let progress = progress(packs.iter().map(PackIndex::object_count).sum());
     for pack in packs {
         let rows = match pack.read(target).await {
@@ -247,11 +251,13 @@ async fn restore_objects<P: Progress>(
             // The pack's other objects are intact.
             Ok((rows, Some(mismatch))) => {
                 totals.damaged += mismatch.objects;
+                totals.has_damaged_pack = true;
                 failures.push((format!("packs/{}", pack.name), mismatch.failure.to_string()));
                 rows
             }
             Err(error) => {
                 totals.damaged += pack.object_count();
+                totals.has_damaged_pack = true;
                 progress.advance(pack.object_count());
                 let (ReadError::Damaged(failure) | ReadError::Unreadable(failure)) = &error;
                 failures.push((format!("packs/{}", pack.name), failure.to_string()));
@@ -286,60 +292,65 @@ async fn restore_objects<P: Progress>(
             let bucket = restore.target_bucket(name.bucket().as_bytes());
             if let Some(backup_keys) =
                 totals.contained.as_mut().filter(|_| is_strong_database(bucket))
-                && !Object::decode(&state, members.remove(&name).unwrap_or_default(), cluster.now())
-                    .is_ok_and(|object| object.values.is_empty())
+                && !Object::decode(
+                    &state,
+                    &members.remove(&name).unwrap_or_default(),
+                    cluster.now(),
+                )
+                .is_ok_and(|object| object.values.is_empty())
             {
                 backup_keys.insert(bucket, name.key().as_bytes());
             }
         }
-        let (mut heads, mut fatal_error) = (heads.into_iter(), None);
-        let mut tasks = FuturesUnordered::new();
-        loop {
-            while fatal_error.is_none()
-                && tasks.len() < restore.jobs
-                && let Some((name, state)) = heads.next()
-            {
-                let (bucket, key) = (
-                    restore.target_bucket(name.bucket().as_bytes()).clone(),
-                    name.key().as_bytes().clone(),
-                );
-                let object = PackedObject { bucket: bucket.clone(), key: key.clone(), state };
-                let (restore, members) = (Arc::clone(restore), members.remove(&name));
-                let store = async move {
-                    restore.store(object, members.unwrap_or_default(), horizon).await
-                };
-                let task = cluster.spawn(store);
-                tasks.push(async move { (task.await, bucket, key) });
+        let objects = heads.into_iter().map(|(name, state)| {
+            let bucket = restore.target_bucket(name.bucket().as_bytes()).clone();
+            let is_in_place = is_own && bucket == name.bucket().as_bytes();
+            SavedRows {
+                generation: is_in_place.then_some(name.generation().0),
+                members: members.remove(&name).unwrap_or_default(),
+                head: PackedObject { bucket, key: name.key().as_bytes().clone(), state },
             }
-            let Some((joined, bucket, key)) = tasks.next().await else { break };
-            let result = joined.unwrap_or_else(|_| {
-                Err("it triggers a bug in Stator: please report it".to_owned().into())
-            });
-            progress.advance(1);
-            if let Some(backup_keys) = &mut totals.contained
-                && !matches!(result, Ok(RestoreOutcome::Expired | RestoreOutcome::Deleted))
-            {
-                backup_keys.insert(&bucket, &key);
-            }
-            match result {
-                Ok(RestoreOutcome::Stored { bytes, newest_only }) => {
-                    totals.objects += 1;
-                    totals.newest_only += u64::from(newest_only);
-                    totals.bytes += bytes;
-                }
-                Ok(RestoreOutcome::Kept) => totals.kept += 1,
-                Ok(RestoreOutcome::Expired) => totals.expired += 1,
-                Ok(RestoreOutcome::Deleted) => {}
-                Err(RestoreError::Fatal(error)) => fatal_error = fatal_error.or(Some(error)),
-                Err(RestoreError::Failed(reason)) => {
-                    totals.failed += 1;
-                    failures
-                        .push((format!("{}/{}", format_key(&bucket), format_key(&key)), reason));
-                }
-            }
+        });
+        store_all(restore, objects, horizon, totals, failures, &progress).await?;
+    }
+    Ok(())
+}
+
+async fn store_all(
+    restore: &Restore,
+    objects: impl Iterator<Item = SavedRows>,
+    horizon: Horizon,
+    totals: &mut Totals,
+    failures: &mut Vec<(String, String)>,
+    progress: &impl Progress,
+) -> Result<(), Failure> {
+    let store = async |rows: SavedRows| {
+        let result = AssertUnwindSafe(restore.store(&rows, horizon)).catch_unwind().await;
+        let bug = |_| Err("it triggers a bug in Stator: please report it".to_owned().into());
+        (result.unwrap_or_else(bug), rows.head)
+    };
+    let mut results = pin!(pipeline::run(stream::iter(objects).map(store), restore.writer.jobs));
+    while let Some((result, PackedObject { bucket, key, .. })) = results.next().await {
+        progress.advance(1);
+        if let Some(backup_keys) = &mut totals.contained
+            && !matches!(result, Ok(RestoreOutcome::Expired | RestoreOutcome::Deleted))
+        {
+            backup_keys.insert(&bucket, &key);
         }
-        if let Some(error) = fatal_error {
-            return Err(stopped_error(totals, &error));
+        match result {
+            Ok(RestoreOutcome::Stored { bytes, newest_only }) => {
+                totals.objects += 1;
+                totals.newest_only += u64::from(newest_only);
+                totals.bytes += bytes;
+            }
+            Ok(RestoreOutcome::Kept) => totals.kept += 1,
+            Ok(RestoreOutcome::Expired) => totals.expired += 1,
+            Ok(RestoreOutcome::Deleted) => {}
+            Err(RestoreError::Fatal(error)) => return Err(stopped_error(totals, &error)),
+            Err(RestoreError::Failed(reason)) => {
+                totals.failed += 1;
+                failures.push((format!("{}/{}", format_key(&bucket), format_key(&key)), reason));
+            }
         }
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Keeps the versions of strong keys rising across a restore, a copy or a rescue, since they serve as fencing tokens.
+//! Keeps the versions of strong keys rising across a restore, an import, a copy or a rescue, since they serve as fencing tokens.
 
 use futures_util::future::try_join_all;
 use stator_client::{ClientError, Detail, MemberDocument};
@@ -11,7 +11,7 @@ use crate::survey::query_status;
 /// An upper bound on how far a strong key's version can have advanced since the backup. A node that has lost
 /// its store skips ahead by 2^40 (safety rule 21). The margin is no multiple of that, since a rescue takes such a jump for
 /// proof that no tombstones were collected.
-const VERSION_MARGIN: u64 = (1 << 40) + (1 << 32);
+pub(crate) const VERSION_MARGIN: u64 = (1 << 40) + (1 << 32);
 
 /// The highest floor that a node accepts.
 const MAX_FLOOR: u64 = CollectRound::MAX_REQUESTED.0;
@@ -44,6 +44,13 @@ fn is_owner(member: &MemberDocument) -> bool {
     !member.is_joining() && !member.is_removed()
 }
 
+/// A bound on the versions of all strong keys that were deleted and collected.
+pub(crate) async fn highest_round(cluster: &Remote) -> Result<u64, ClientError> {
+    let survey = query_status(cluster, Detail::Partitions).await?;
+    let partitions = survey.responses().flat_map(|node| &node.partitions);
+    Ok(partitions.map(|partition| partition.round).max().unwrap_or(0))
+}
+
 /// Makes new versions begin well above `max_version`. Returns a warning if that is too high.
 pub(crate) async fn raise_with_margin(
     cluster: &Remote,
@@ -51,7 +58,7 @@ pub(crate) async fn raise_with_margin(
 ) -> Result<Option<String>, Failure> {
     let prepare_error = |name: &str, reason: &str| {
         Failure::new(format!("{name} can't be prepared for strong keys: {reason}")).with_advice(
-            "start all nodes and restore again, or name only buckets that are not strong",
+            "start all nodes and run the command again, or name only buckets that are not strong",
         )
     };
     // Check all members first, since a raise counts as a collection round for a later rescue.

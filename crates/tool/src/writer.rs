@@ -9,21 +9,26 @@ pub mod compare;
 pub(crate) mod creation;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use stator_client::types::{Document, Kind, Update, json};
-use stator_client::{Context, Expiry, ObjectName, StoredObject, StoredValue, human};
+use stator_client::{
+    Conditions, Context, Decided, Expiry, ObjectName, StoredGet, StoredObject, StoredPut,
+    StoredValue, human,
+};
 use stator_core::object::{BucketName, Container};
 use stator_core::types::UNFINISHED;
 use tokio::sync::Mutex;
 
 use self::collection::{PART_BYTES, into_members, is_typed, split_into_parts};
-use self::compare::is_same;
+use self::compare::parse_context;
 use crate::bucket::Bucket;
 use crate::cluster::{Attempts, Horizon, Remote, Reply};
 use crate::drops::DropWatch;
 use crate::failure::Failure;
+use crate::pipeline::Pipeline;
 
 /// Whether an object is marked while it is incomplete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,40 +44,58 @@ pub(crate) struct NewValues {
     pub(crate) values: Vec<StoredValue>,
     /// Whether older siblings were dropped because the bucket keeps only one value.
     pub(crate) newest_only: bool,
-    has_ttl: bool,
+    /// Whether the bucket has a default TTL.
+    pub(crate) has_ttl: bool,
 }
 
 impl NewValues {
-    pub(crate) fn equals(&self, existing: &[StoredValue]) -> bool {
-        let is_stored = |value| existing.iter().any(|stored| is_same(stored, value, self.has_ttl));
-        existing.len() == self.values.len() && self.values.iter().all(is_stored)
-    }
-
     pub(crate) fn bytes(&self) -> u64 {
         self.values.iter().map(|value| value.value.len() as u64).sum()
     }
 }
 
-/// The bucket properties that affect an import.
+/// The bucket properties that affect a write.
 #[derive(Clone, Copy)]
-struct BucketRules {
+pub(crate) struct BucketRules {
     /// Whether the bucket keeps only one value per object.
-    is_single_valued: bool,
-    /// Whether the bucket has a default TTL.
-    has_ttl: bool,
+    pub(crate) is_single_valued: bool,
+    ttl: Option<Duration>,
+    pub(crate) generation: u64,
+}
+
+/// The outcome of a conditional write to a strong key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Conditional {
+    Done,
+    /// The key has this version, or 0 if it has no value.
+    Refused {
+        version: u64,
+    },
 }
 
 pub struct Writer {
     cluster: Remote,
+    pub(crate) pipeline: Arc<Pipeline>,
+    pub(crate) jobs: usize,
+    yields_since: Option<Horizon>,
     pub(crate) update_attempts: Attempts,
     rules: Mutex<BTreeMap<Bytes, BucketRules>>,
     drops: DropWatch,
 }
 
 impl Writer {
-    pub fn new(cluster: Remote) -> Self {
+    /// A writer with up to `jobs` requests under way.
+    pub fn new(cluster: Remote, jobs: usize) -> Self {
+        let pipeline = Arc::new(Pipeline::new(cluster.clone(), jobs));
+        Self::with_pipeline(cluster, pipeline, jobs)
+    }
+
+    fn with_pipeline(cluster: Remote, pipeline: Arc<Pipeline>, jobs: usize) -> Self {
         Self {
             cluster,
+            pipeline,
+            jobs,
+            yields_since: None,
             update_attempts: Attempts::Several,
             rules: Mutex::default(),
             drops: DropWatch::default(),
@@ -85,7 +108,17 @@ impl Writer {
 
     /// A writer that replaces nothing which others have written since that time.
     pub(crate) fn yielding(&self, since: Horizon) -> Self {
-        Self::new(self.cluster.yielding(since))
+        let pipeline = Arc::clone(&self.pipeline);
+        let writer = Self::with_pipeline(self.cluster.yielding(since), pipeline, self.jobs);
+        Self { yields_since: Some(since), ..writer }
+    }
+
+    /// See [`Pipeline::request`].
+    pub(crate) async fn request<T, F: Future<Output = Reply<T>>>(
+        &self,
+        attempt: impl FnMut() -> F,
+    ) -> Reply<T> {
+        Box::pin(self.pipeline.request(attempt)).await
     }
 
     /// Must precede the first write to a bucket.
@@ -115,7 +148,7 @@ impl Writer {
                 *at = human::clamp_time(*at);
             }
         }
-        let BucketRules { is_single_valued, has_ttl } = self.rules(bucket).await?;
+        let BucketRules { is_single_valued, ttl, .. } = self.rules(bucket).await?;
         let newest_only = is_single_valued && values.len() > 1;
         if newest_only {
             // RFC 3339 in UTC sorts chronologically. On a tie, the last value wins.
@@ -134,35 +167,89 @@ impl Writer {
         }
         // A typed value replaces all existing values, so it is written first.
         values.sort_by_key(|value| !is_typed(value));
-        Ok(NewValues { values, newest_only, has_ttl })
+        Ok(NewValues { values, newest_only, has_ttl: ttl.is_some() })
     }
 
-    async fn rules(&self, name: &Bytes) -> Reply<BucketRules> {
+    pub(crate) async fn rules(&self, name: &Bytes) -> Reply<BucketRules> {
         let mut cache = self.rules.lock().await;
         if let Some(rules) = cache.get(name) {
             return Ok(*rules);
         }
         let bucket = Bucket::fetch(&self.cluster, name).await?;
-        let rules =
-            BucketRules { is_single_valued: bucket.is_single_valued(), has_ttl: bucket.has_ttl() };
+        let rules = BucketRules {
+            is_single_valued: bucket.is_single_valued(),
+            ttl: bucket.ttl(),
+            generation: bucket.generation(),
+        };
         cache.insert(name.clone(), rules);
         Ok(rules)
     }
 
-    pub(crate) async fn read(&self, name: ObjectName<'_>, r: Option<u8>) -> Reply<StoredObject> {
-        self.cluster.retry(|| self.cluster.get(name, r)).await
+    /// Reads an object that probably resembles `values`, which keeps the responses to batches small.
+    pub(crate) async fn read(
+        &self,
+        name: ObjectName<'_>,
+        r: Option<u8>,
+        values: &[StoredValue],
+    ) -> Reply<StoredObject> {
+        let bytes = values.iter().map(|value| value.value.len()).sum();
+        match self.pipeline.get(StoredGet::new(name, r), bytes).await {
+            Some(object) => Ok(object),
+            None => self.request(|| self.cluster.get(name, r)).await,
+        }
+    }
+
+    /// The values as the bucket has stored them, after [`Self::replace`] has returned `context`.
+    pub(crate) async fn read_back(
+        &self,
+        name: ObjectName<'_>,
+        r: Option<u8>,
+        object: &NewValues,
+        context: Option<&Context>,
+    ) -> Reply<Vec<StoredValue>> {
+        // A node adds nothing to such a value but its time, which the context has.
+        if let [value] = &object.values[..]
+            && value.meta.is_empty()
+            && !is_typed(value)
+            && !BucketName::is_strong_name(name.bucket)
+            && let Some(expiry) = match value.expiry {
+                Expiry::OfBucket if !object.has_ttl => Some(Expiry::Never),
+                Expiry::OfBucket | Expiry::After(_) => None,
+                fixed => Some(fixed),
+            }
+            && let Some(context) = context.and_then(parse_context)
+            && !context.is_typed
+        {
+            let time = UNIX_EPOCH + Duration::from_millis(context.stamp.wall().as_millis());
+            let written_at = Some(human::rfc3339(time));
+            return Ok(vec![StoredValue { written_at, expiry, ..value.clone() }]);
+        }
+        Ok(self.read(name, r, &object.values).await?.values)
     }
 
     /// Replaces the versions that `context` covers. Each sibling is written with that context, so that they don't
-    /// replace each other.
+    /// replace each other. Returns a context that covers the first value.
     pub(crate) async fn replace(
         &self,
         name: ObjectName<'_>,
         values: &[StoredValue],
         context: Option<&Context>,
         marking: Marking,
-    ) -> Reply<()> {
-        let Some((first, siblings)) = values.split_first() else { return Ok(()) };
+    ) -> Reply<Option<Context>> {
+        match values {
+            [value] if !is_typed(value) => self.put(name, value, context).await,
+            _ => Box::pin(self.replace_in_steps(name, values, context, marking)).await,
+        }
+    }
+
+    async fn replace_in_steps(
+        &self,
+        name: ObjectName<'_>,
+        values: &[StoredValue],
+        context: Option<&Context>,
+        marking: Marking,
+    ) -> Reply<Option<Context>> {
+        let Some((first, siblings)) = values.split_first() else { return Ok(None) };
         let mut parts = parts_of(name.bucket, first, marking).into_iter();
         let mut head = first.clone();
         let is_split = parts.len() > 0;
@@ -177,8 +264,8 @@ impl Writer {
         let mut expiry = first.expiry;
         if is_split && !is_marked {
             // The node has turned a time to live into a time. Without a value, that time has passed already.
-            let stored = self.read(name, None).await?.values;
-            let Some(stored) = stored.iter().find(|value| is_typed(value)) else { return Ok(()) };
+            let stored = self.read(name, None, values).await?.values;
+            let Some(stored) = stored.iter().find(|value| is_typed(value)) else { return Ok(None) };
             expiry = stored.expiry;
         }
         self.update(name, &parts.map(Update::with_members_of).collect::<Vec<_>>()).await?;
@@ -189,7 +276,7 @@ impl Writer {
             // If an unmarked collection has expired midway, its later parts have created it again without an expiry.
             self.expire(name, expiry).await?;
         }
-        Ok(())
+        Ok(head_context)
     }
 
     fn has_passed(&self, expiry: Expiry) -> bool {
@@ -198,15 +285,26 @@ impl Writer {
 
     pub(crate) async fn update(&self, name: ObjectName<'_>, updates: &[Update]) -> Reply<()> {
         for update in updates {
-            self.cluster.retry(|| self.cluster.update(name, update, self.update_attempts)).await?;
+            self.request(|| self.cluster.update(name, update, self.update_attempts)).await?;
         }
         Ok(())
+    }
+
+    /// The time that an expiry means for a write that is made now.
+    pub(crate) async fn resolve(&self, bucket: &Bytes, expiry: Expiry) -> Reply<Expiry> {
+        let ttl = match expiry {
+            Expiry::OfBucket => self.rules(bucket).await?.ttl,
+            Expiry::After(ttl) => Some(ttl),
+            fixed => return Ok(fixed),
+        };
+        let end = ttl.and_then(|ttl| self.cluster.now().checked_add(ttl));
+        Ok(end.map_or(Expiry::Never, |end| Expiry::At(human::clamp_time(end))))
     }
 
     /// Sets a typed value's expiry.
     pub(crate) async fn expire(&self, name: ObjectName<'_>, expiry: Expiry) -> Reply<()> {
         let at = if let Expiry::At(at) = expiry { Some(at) } else { None };
-        self.cluster.retry(|| self.cluster.expire(name, at)).await
+        self.request(|| self.cluster.expire(name, at)).await
     }
 
     pub(crate) async fn put_all(
@@ -228,10 +326,49 @@ impl Writer {
         value: &StoredValue,
         context: Option<&Context>,
     ) -> Reply<Option<Context>> {
-        match self.cluster.retry(|| self.cluster.put(name, value, context)).await {
+        let put = StoredPut { context: context.cloned(), ..stored_put(name, value) };
+        let result = match self.pipeline.put(put, self.yields_since).await {
+            Some(result) => result,
+            None => self.request(|| self.cluster.put(name, value, context)).await,
+        };
+        match result {
             Err(_) if self.has_passed(value.expiry) => Ok(None),
             result => result,
         }
+    }
+
+    /// Stores a strong key's value, or deletes it.
+    pub(crate) async fn write_if(
+        &self,
+        name: ObjectName<'_>,
+        value: Option<&StoredValue>,
+        conditions: Conditions,
+    ) -> Reply<Conditional> {
+        if let Some(value) = value
+            && let put = (StoredPut { conditions, ..stored_put(name, value) })
+            && let Some(result) = self.pipeline.put(put, None).await
+        {
+            return result.map(|_| Conditional::Done);
+        }
+        match self.request(|| self.cluster.write_if(name, value, conditions)).await {
+            Ok(Decided::Done { .. }) => Ok(Conditional::Done),
+            Ok(Decided::Refused { version, .. }) => Ok(Conditional::Refused { version }),
+            Err(_) if value.is_some_and(|value| self.has_passed(value.expiry)) => {
+                Ok(Conditional::Done)
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+fn stored_put(name: ObjectName<'_>, value: &StoredValue) -> StoredPut {
+    StoredPut {
+        bucket: Bytes::copy_from_slice(name.bucket),
+        key: Bytes::copy_from_slice(name.key),
+        value: value.clone(),
+        context: None,
+        conditions: Conditions::default(),
+        yielding: None,
     }
 }
 

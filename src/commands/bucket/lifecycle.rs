@@ -1,15 +1,13 @@
 //! `stator bucket copy`, `drop` and `make-strong`.
 
-use std::io::{self, IsTerminal};
 use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
 use std::time::Instant;
 
 use bytes::Bytes;
 use serde_json::json;
 use stator_backup::state_file;
 use stator_client::Client;
-use stator_client::human::counted;
+use stator_client::human::{counted, name_list};
 use stator_core::object::BucketName;
 use stator_remote::remote;
 use stator_tool::copy::BucketCopy;
@@ -21,8 +19,8 @@ use crate::cli::{Connection, CopyArgs};
 use crate::commands::files::{self, Bar};
 use crate::failure::{CommandResult, Exit, Failure};
 use crate::key_format::format_key;
-use crate::output;
 use crate::signals::StopSignals;
+use crate::{output, prompt};
 
 const RETRY_ADVICE: &str = "run the same copy again: it continues where it stopped";
 
@@ -43,10 +41,20 @@ pub(super) async fn copy(args: CopyArgs) -> CommandResult {
         follow: args.follow,
         overwrite: args.overwrite,
         skip_repairs: args.skip_repairs,
-        open_journal: state_file(args.state_file, state_dir()),
+        open_journal: state_file(args.state_file, files::state_dir()),
     };
     copy.prepare(super::parse_settings(&args.settings)).await?;
     let (stop, bar) = (StopSignals::listen()?.first(), Bar::new(None));
+    let target = format_key(&copy.target);
+    match copy.locked_out_users().await {
+        Some(users) if users.is_empty() => {}
+        Some(users) => bar.warn(&format!(
+            "these users lack permissions on {target} that they have on the source: {}. Grant them with `stator user set NAME --grant` before you switch",
+            name_list(users)
+        )),
+        None => bar.note(&format!("permissions are not copied, and this user can't check who lacks them on {target}")),
+    }
+    bar.expect_buckets(&client, &[&copy.source]).await;
     let (mut totals, started) = (Totals::default(), Instant::now());
     let drain = Notify::new();
     let interrupt = async {
@@ -83,13 +91,6 @@ pub(super) async fn copy(args: CopyArgs) -> CommandResult {
     Ok(Exit::Success)
 }
 
-/// The folder for state that outlives a command, by the XDG Base Directory Specification.
-fn state_dir() -> Option<PathBuf> {
-    let configured =
-        std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|dir| dir.is_absolute());
-    Some(configured.or_else(|| Some(std::env::home_dir()?.join(".local/state")))?.join("stator"))
-}
-
 pub(super) async fn drop_bucket(
     bucket: &[u8],
     is_confirmed: bool,
@@ -120,16 +121,7 @@ async fn confirm(client: &Client, name: &str) -> Result<(), Failure> {
         "this deletes {name} with {}, for good",
         object_count.as_deref().unwrap_or("all its objects")
     );
-    if !io::stdin().is_terminal() {
-        return Err(Failure::usage(format!("{warning}; nothing was dropped yet"))
-            .with_advice("add --yes to confirm"));
-    }
-    anstream::eprint!("warning: {warning}. Type its name to confirm: ");
-    let mut input = String::new();
-    if io::stdin().read_line(&mut input).is_err() || input.trim_end_matches(['\r', '\n']) != name {
-        return Err(Failure::usage("that is not the bucket's name, so nothing was dropped"));
-    }
-    Ok(())
+    prompt::confirm(&warning, "its name", name, "dropped")
 }
 
 pub(super) async fn make_strong(database: u8, connection: &Connection) -> CommandResult {

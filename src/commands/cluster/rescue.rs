@@ -109,32 +109,5 @@ fn report(totals: &Totals, json: bool) -> CommandResult {
             ))?;
         }
     }
-    let lost = totals.failed + totals.unreadable;
-    if lost == 0 && totals.is_incomplete {
-        return Err(Failure::new(
-            "a part of the directory was not read, so objects may be missing",
-        )
-        .with_advice("see the warnings above"));
-    }
-    if lost == 0 {
-        return Ok(Exit::Success);
-    }
-    let detail = match totals.unreadable {
-        0 => String::new(),
-        count => format!(", {count} of them so damaged that their names are unknown"),
-    };
-    let text = format!("{lost} objects could not be restored{detail}");
-    Err(Failure::new(text).with_advice("run the command again: restored objects are skipped"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn unreadable_objects_fail_rescue() {
-        let totals = Totals { unreadable: 2, ..Totals::default() };
-        let failure = report(&totals, false).expect_err("two objects are lost");
-        assert!(failure.to_string().starts_with("2 objects"), "{failure}");
-    }
+    totals.check().map(|()| Exit::Success)
 }

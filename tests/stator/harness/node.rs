@@ -212,6 +212,13 @@ impl Node {
         run(self.cli_command(arguments))
     }
 
+    /// Like [`Self::cli`], but splits `line` into arguments at spaces, and runs it in the folder of the node's files.
+    pub(crate) fn run_line(&self, line: &str) -> Output {
+        let mut command = self.cli_command(&line.split(' ').collect::<Vec<_>>());
+        command.current_dir(self.data.parent().expect("the data is in a folder"));
+        run(command)
+    }
+
     /// Runs a command against this node with these bytes on stdin.
     pub(crate) fn cli_with_stdin(&self, arguments: &[&str], stdin: &[u8]) -> Output {
         run_with_stdin(self.cli_command(arguments), stdin)

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use stator_tool::failure::Failure;
 use stator_tool::keys::format_key;
 
-use crate::manifest::PARTIAL_DIR;
+use crate::manifest::{MANIFEST_FILE, PARTIAL_DIR};
 
 /// A directory that an export is writing to.
 pub(super) struct ExportDir {
@@ -47,6 +47,14 @@ impl ExportDir {
         });
         let result = task.await.map_err(|error| error.to_string())?;
         result.map_err(|error| write_error(&error, path))
+    }
+
+    /// Adds a line to the manifest at once, so that it lists a file even if the export is killed.
+    pub(super) fn announce(&self, line: &str) -> Result<(), String> {
+        let path = self.path.join(MANIFEST_FILE);
+        let file = File::options().create(true).append(true).open(&path);
+        file.and_then(|mut file| file.write_all(line.as_bytes()))
+            .map_err(|error| write_error(&error, &path))
     }
 
     /// Writes one of the export's metadata files, or removes it if `text` is empty.

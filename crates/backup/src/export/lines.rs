@@ -4,19 +4,20 @@
 
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::path::Path;
+use std::pin::pin;
 
-use bytes::Bytes;
 use futures_util::StreamExt;
 use serde::Serialize;
-use stator_client::{Client, ObjectName};
-use stator_tool::bucket::Bucket;
+use stator_client::ObjectName;
+use stator_tool::bucket::SavedBucket;
+use stator_tool::cluster::Remote;
+use stator_tool::export::Source;
 use stator_tool::failure::Failure;
-use stator_tool::keys::format_key;
 use stator_tool::progress::Progress;
 use tempfile::NamedTempFile;
 use tokio::sync::oneshot;
 
-use super::{check_not_dropped, interrupted, key_stream};
+use super::interrupted;
 use crate::line;
 
 /// Counts of the listed keys, by outcome.
@@ -26,7 +27,6 @@ pub struct Totals {
     pub bytes: u64,
     /// Keys that were listed but whose object was gone when it was read.
     pub gone: u64,
-    pub failed: u64,
     pub seconds: f64,
 }
 
@@ -39,65 +39,43 @@ pub enum Target {
 }
 
 /// An export of buckets as JSON Lines.
-pub struct Export {
-    pub client: Client,
-    pub jobs: usize,
+pub struct Export<'a> {
+    pub cluster: Remote,
     pub target: Target,
     /// Receives the name of the signal that interrupts the export.
     pub stop: oneshot::Receiver<&'static str>,
-    pub progress: Box<dyn Progress>,
+    pub progress: &'a dyn Progress,
     pub totals: Totals,
 }
 
-impl Export {
-    /// Writes every object of a bucket.
-    pub async fn export_bucket(
-        &mut self,
-        bucket: &Bytes,
-        properties: &Bucket,
-    ) -> Result<(), Failure> {
-        let has_ttl = properties.has_ttl();
-        let Self { client, jobs, target, stop, progress, totals } = self;
-        let keys = key_stream(client, bucket);
-        let reads = keys.map(|key| {
-            let (client, bucket) = (client.clone(), bucket.clone());
-            async move {
-                let key = key?;
-                let task = tokio::spawn(async move {
-                    let name = ObjectName { bucket: &bucket, key: &key };
-                    let result = stator_remote::retry(|| client.get_stored(name)).await;
-                    let line = result.map(|object| {
-                        (!object.values.is_empty()).then(|| line::write(name, &object, has_ttl))
-                    });
-                    (key, line)
-                });
-                task.await.map_err(|error| Failure::new(format!("a read has stopped: {error}")))
-            }
-        });
-        let mut reads = std::pin::pin!(reads.buffered(*jobs));
+impl Export<'_> {
+    /// Writes every object of a source.
+    pub async fn export_bucket(&mut self, source: &Source) -> Result<(), Failure> {
+        let saved = SavedBucket { name: None, ..source.saved.clone() };
+        let mut properties = (saved != SavedBucket::default()).then_some(saved);
+        let mut objects = pin!(source.objects(&self.cluster));
         loop {
             let next = tokio::select! {
-                next = reads.next() => next,
-                Ok(signal) = &mut *stop => return Err(interrupted(signal)),
-            };
-            let Some(next) = next else {
-                return check_not_dropped(client, bucket, properties).await;
-            };
-            progress.advance(1);
-            match next? {
-                (_, Ok(Some(line))) => {
-                    target.write(&line)?;
-                    totals.objects += 1;
-                    totals.bytes += line.len() as u64;
+                biased;
+                Ok(signal) = &mut self.stop => {
+                    return Err(interrupted(signal).with_advice("run it again: it starts over, and an earlier file stays until it has ended"));
                 }
-                (_, Ok(None)) => totals.gone += 1,
-                (key, Err(error)) => {
-                    let name = format!("{}/{}", format_key(bucket), format_key(&key));
-                    progress.failed(&name, &error.to_string());
-                    totals.failed += 1;
-                }
+                next = objects.next() => next,
+            };
+            let Some((key, object)) = next.transpose()? else { break };
+            self.progress.advance(1);
+            if object.values.is_empty() {
+                self.totals.gone += 1;
+                continue;
             }
+            let name = ObjectName { bucket: &source.bucket, key: &key };
+            let line = line::write(name, &object, source.has_ttl, properties.take());
+            self.target.write(&line)?;
+            self.totals.objects += 1;
+            self.totals.bytes += line.len() as u64;
         }
+        properties
+            .map_or(Ok(()), |saved| self.target.write(&line::write_bucket(&source.bucket, &saved)))
     }
 }
 

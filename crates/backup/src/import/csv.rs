@@ -6,8 +6,9 @@ use std::io::Read;
 
 use stator_client::human::did_you_mean;
 
-pub(super) use self::rows::{Row, Rows};
-use super::text::Decoder;
+pub use self::rows::Quoting;
+pub(super) use self::rows::{Ending, Row, Rows};
+use super::text::NOT_UTF_8;
 
 /// How much of a file is searched for the header.
 pub(super) const SAMPLE_BYTES: u64 = 1 << 20;
@@ -52,12 +53,13 @@ impl Table {
         let explicit = separator.or_else(|| declared_separator(sample));
         let separators = explicit.as_ref().map_or(&SEPARATORS[..], std::slice::from_ref);
         let (mut candidates, mut widest) = (Vec::new(), Vec::new());
+        let mut undecoded_line = None;
         for &separator in separators {
             for (index, row) in first_rows(sample, separator).enumerate() {
-                let decode = |cell| {
-                    let text = Decoder::Undecided.lenient(cell);
-                    text.unwrap_or_else(|_| String::from_utf8_lossy(cell)).into_owned()
-                };
+                if std::str::from_utf8(row.cells.as_slice()).is_err() {
+                    undecoded_line.get_or_insert(row.line);
+                }
+                let decode = |cell| String::from_utf8_lossy(cell).into_owned();
                 let names: Vec<String> = row.cells.iter().take(row.width()).map(decode).collect();
                 if position_of(key_field, &names).is_some() {
                     let table = Self { separator, header_line: row.line };
@@ -74,9 +76,10 @@ impl Table {
         let header = candidates
             .into_iter()
             .reduce(|row, next| if row.is_title_of(&next) { next } else { row });
-        header.map(|row| row.table).ok_or_else(|| match &widest[..] {
-            [] => "it has no rows".to_owned(),
-            names => format!("it has no column {}", describe_missing(key_field, names)),
+        header.map(|row| row.table).ok_or_else(|| match (&widest[..], undecoded_line) {
+            ([], _) => "it has no rows".to_owned(),
+            (_, Some(line)) if !key_field.is_ascii() => format!("line {line}: {NOT_UTF_8}"),
+            (names, _) => format!("it has no column {}", describe_missing(key_field, names)),
         })
     }
 }
@@ -87,7 +90,7 @@ pub const fn is_separator(byte: u8) -> bool {
 }
 
 fn first_rows(sample: impl Read, separator: u8) -> impl Iterator<Item = Row> {
-    let mut rows = Rows::new(sample, separator);
+    let mut rows = Rows::new(sample, separator, Quoting::Doubled);
     let rows = std::iter::from_fn(move || rows.next().ok().flatten());
     rows.take(MAX_TITLE_ROWS + 1).filter(|row| row.fault.is_none())
 }

@@ -4,9 +4,10 @@ use bytes::Bytes;
 use stator_client::types::json;
 use stator_client::{Expiry, StoredValue};
 use stator_core::types::Document;
+use stator_tool::import::Object;
 use stator_tool::keys::format_key;
 
-use super::intake::{Object, Record};
+use super::intake::Record;
 use crate::rdb::Value;
 
 /// Converts one key. Unsupported types are skipped, unless `as_json` allows storing them as JSON.
@@ -19,6 +20,9 @@ pub(super) fn record(
 ) -> Record {
     let location = format_key(&key);
     let value = match value {
+        Value::String(text) if is_hyperloglog(&text) => {
+            return Record::Unsupported { location, kind: "HyperLogLog" };
+        }
         Value::String(text) => StoredValue { value: text.into(), ..StoredValue::default() },
         Value::Set(members) => {
             typed_value(&Document::Set(members.into_iter().map(Bytes::from).collect()))
@@ -47,7 +51,16 @@ pub(super) fn record(
         },
     };
     let values = vec![StoredValue { expiry, ..value }];
-    Record::Object { location, object: Object { bucket: bucket.clone(), key, values } }
+    Record::Object {
+        location,
+        object: Object { bucket: bucket.clone(), key, values, version: None },
+    }
+}
+
+/// Whether a string has the header of a dense or sparse HyperLogLog. It can't be converted, since Stator hashes items
+/// differently, and would count each of them again.
+fn is_hyperloglog(text: &[u8]) -> bool {
+    matches!(text, [b'H', b'Y', b'L', b'L', 0 | 1, 0, 0, 0, _, _, _, _, _, _, _, _, _, ..])
 }
 
 /// Encodes a typed value exactly as a node returns it, so that a second import finds it unchanged.

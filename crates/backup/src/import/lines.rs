@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use stator_tool::failure::Failure;
+use stator_tool::import::Object;
 use stator_tool::keys::format_key;
 
-use super::intake::{BlockingIntake, Object, Record};
+use super::intake::{BlockingIntake, Record};
 use super::json::{JsonRecord, Splitter};
 use super::text::{Text, read_error};
 use crate::line::{self, Line};
@@ -21,18 +22,23 @@ pub(super) fn read(
     while let Some(JsonRecord { location, bytes }) =
         splitter.next().map_err(|error| read_error(&name, &error))?
     {
-        let line = bytes.and_then(|bytes| line::read(decoder.strict(bytes)?));
-        let record = match line.and_then(|line| Ok((destination.bucket_for(&line)?, line))) {
-            Ok((Some(bucket), Line { key, values, warnings, .. })) => {
-                for warning in warnings {
-                    intake.warn(&location, warning)?;
+        let line = bytes.and_then(|bytes| line::read(decoder.decode(bytes)?));
+        match line.and_then(|line| Ok((destination.bucket_for(&line)?, line))) {
+            Ok((Some(bucket), Line { key, values, version, properties, warnings, .. })) => {
+                if let Some(saved) = properties {
+                    intake.prepare(bucket.clone(), saved)?;
                 }
-                Record::Object { location, object: Object { bucket, key, values } }
+                if !values.is_empty() {
+                    intake.submit_object(
+                        location,
+                        Object { bucket, key, values, version },
+                        warnings,
+                    )?;
+                }
             }
             Ok((None, line)) => return Err(destination.mixed_buckets_error(&location, &line)),
-            Err(reason) => Record::Invalid { location, reason },
-        };
-        intake.submit(record)?;
+            Err(reason) => intake.submit(Record::Invalid { location, reason })?,
+        }
     }
     Ok(())
 }

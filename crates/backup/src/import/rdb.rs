@@ -7,11 +7,10 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use redis_protocol::redis_keyslot;
 use stator_client::Expiry;
-use stator_client::human::counted;
 use stator_tool::failure::Failure;
 
 use super::intake::BlockingIntake;
-use super::redis::SLOTS;
+use super::redis::{SLOTS, describe_databases};
 use super::text::display_name;
 use super::{Input, aof, keys};
 use crate::rdb::{AofPart, Rdb, RdbError};
@@ -23,8 +22,8 @@ const MIN_SLOTS_FOR_GAP: usize = 1000;
 /// Which keys to import, and into which bucket.
 pub struct RdbOptions {
     pub bucket: Bytes,
-    /// The database number.
-    pub db: u64,
+    /// The database number, if the user has named one.
+    pub db: Option<u64>,
     /// Whether lists and streams become JSON documents.
     pub as_json: bool,
 }
@@ -46,7 +45,7 @@ pub(super) fn read(
     let mut other_dbs = BTreeMap::<u64, u64>::new();
     let mut slots = BTreeSet::new();
     while let Some(entry) = file.next().map_err(unreadable)? {
-        if entry.db != options.db {
+        if entry.db != options.db.unwrap_or(0) {
             *other_dbs.entry(entry.db).or_default() += 1;
             continue;
         }
@@ -57,20 +56,23 @@ pub(super) fn read(
         let key = entry.key.into();
         intake.submit(keys::record(&options.bucket, key, entry.value, expiry, options.as_json))?;
     }
-    for (db, count) in other_dbs {
-        let keys = counted(count, "key");
-        intake.note(format!("database {db} has {keys} more: add --db {db} for those"))?;
+    let is_base = file.origin().aof == Some(AofPart::Base);
+    if file.has_tail().map_err(unreadable)? || is_base && !aof::is_listed_in_manifest(path) {
+        return Err(aof::partial_import_error(path));
+    }
+    if let Some(text) = describe_databases(other_dbs) {
+        match options.db {
+            Some(_) => intake.note(text)?,
+            None => intake.gap(text, "import each database with --db N, including 0")?,
+        }
     }
     let is_shard = file.origin().is_shard;
     if is_shard || has_gap(&slots) {
         let verb = if is_shard { "is" } else { "looks like" };
-        intake.note(format!(
-            "{name} {verb} one shard of a Redis Cluster: import the file of each other master too"
-        ))?;
-    }
-    let is_base = file.origin().aof == Some(AofPart::Base);
-    if file.has_tail().map_err(unreadable)? || is_base && !aof::is_listed_in_manifest(path) {
-        return Err(aof::partial_import_error(path));
+        let text = format!(
+            "{name} {verb} one shard of a Redis Cluster, so the keys of the others are missing"
+        );
+        intake.gap(text, "import the file of each master with --partial")?;
     }
     Ok(())
 }

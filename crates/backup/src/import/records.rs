@@ -2,7 +2,6 @@
 //!
 //! Values are not interpreted. CSV cells stay strings, so `01234` and `1.234,5` are stored verbatim.
 
-use std::borrow::Cow;
 use std::collections::HashSet;
 
 use bytes::Bytes;
@@ -11,16 +10,14 @@ use stator_client::StoredValue;
 use stator_client::human::counted;
 use stator_core::quote::shell_word;
 use stator_tool::failure::Failure;
-use stator_tool::keys::format_key;
+use stator_tool::import::Object;
 
-use super::csv::{self, Row, Rows, Table};
-use super::intake::{BlockingIntake, Object, Record};
+use super::csv::{self, Ending, Quoting, Row, Rows, Table};
+use super::intake::{BlockingIntake, Record};
 use super::json::{self, JsonRecord, Splitter};
 use super::text::{Decoder, Text, read_error};
 use crate::line::{self, Warning, quoted};
 
-/// The maximum number of keys tracked for duplicate detection. A full set takes 136 MiB.
-const MAX_TRACKED_KEYS: usize = 7_000_000;
 /// The maximum number of columns compared when detecting a second header. Limited because the cost is
 /// quadratic.
 const MAX_COMPARED_COLUMNS: usize = 1_000;
@@ -36,8 +33,6 @@ pub(super) struct Records<'a> {
     bucket: Bytes,
     key_field: String,
     intake: &'a BlockingIntake,
-    /// Hashes of the keys seen so far.
-    keys: HashSet<[u8; 16]>,
     /// The warnings about the current record.
     warnings: Vec<Warning>,
 }
@@ -55,18 +50,18 @@ struct Header {
 
 impl<'a> Records<'a> {
     pub(super) fn new(bucket: Bytes, key_field: String, intake: &'a BlockingIntake) -> Self {
-        Self { bucket, key_field, intake, keys: HashSet::new(), warnings: Vec::new() }
+        Self { bucket, key_field, intake, warnings: Vec::new() }
     }
 
     pub(super) fn read_json(mut self, text: Text) -> Result<(), Failure> {
-        let Text { name, bytes, mut decoder } = text;
+        let Text { name, bytes, decoder } = text;
         let mut splitter = Splitter::new(bytes);
         while let Some(JsonRecord { location, bytes }) =
             splitter.next().map_err(|error| read_error(&name, &error))?
         {
             let parsed = bytes.and_then(|bytes| {
-                let text = self.decode(&mut decoder, bytes)?;
-                Ok((self.extract_key(&text)?, json::compact(&text)))
+                let text = decoder.decode(bytes)?;
+                Ok((self.extract_key(text)?, json::compact(text)))
             });
             self.submit(location, parsed)?;
         }
@@ -110,10 +105,10 @@ impl<'a> Records<'a> {
         mut self,
         mut text: Text,
         separator: Option<u8>,
-        has_quoting: bool,
+        quoting: Quoting,
     ) -> Result<(), Failure> {
         let sample = text.peek(csv::SAMPLE_BYTES)?;
-        let Text { name, bytes, mut decoder } = text;
+        let Text { name, bytes, decoder } = text;
         let invalid = |reason| {
             Failure::usage(format!("{name} can't be read as CSV: {reason}")).with_advice(
                 "the file needs a header row that names the --key-field; if the names above are cut \
@@ -121,17 +116,16 @@ impl<'a> Records<'a> {
             )
         };
         let table = Table::find(&sample, separator, &self.key_field).map_err(invalid)?;
-        let mut rows = Rows::new(bytes, table.separator);
-        if !has_quoting {
-            rows.disable_quoting();
-        }
+        let mut rows = Rows::new(bytes, table.separator, quoting);
+        let mut previous_ending = Ending::Line;
         let (mut header, mut titles) = (None::<Header>, Vec::new());
         while let Some(row) = rows.next().map_err(|error| read_error(&name, &error))? {
             let location = format!("line {}", row.line);
+            let ending = row.ending;
             if row.line < table.header_line {
                 titles.push(row);
             } else if let Some(header) = &mut header {
-                let cells = self.cells(&mut decoder, &row);
+                let cells = cells(decoder, &row);
                 match &cells {
                     // Skip the repeated header of concatenated files, and Markdown code fences.
                     Ok(cells) if *cells == header.cells || cells[..] == ["```"] => {}
@@ -143,25 +137,20 @@ impl<'a> Records<'a> {
                         self.report_warnings(&location)?;
                     }
                     _ => {
-                        if table.separator == b'\t' && row.may_hide_rows() {
-                            let finding = "a quoted cell seems to contain whole rows".to_owned();
-                            self.warn(
-                                finding,
-                                "if quotes are text here, import again with --no-quotes",
-                            );
-                        }
+                        self.check_row(&row, header, table.separator, previous_ending);
                         let parsed = cells.and_then(|cells| self.document(header, &cells));
                         self.submit(location, parsed)?;
                     }
                 }
             } else {
-                let cells = self.cells(&mut decoder, &row);
+                let cells = cells(decoder, &row);
                 let parsed =
                     cells.and_then(|cells| Header::new(&cells, row.width(), &self.key_field));
                 header = Some(parsed.map_err(|reason| invalid(format!("{location}: {reason}")))?);
                 self.report_titles(&titles, &row)?;
                 self.report_warnings(&location)?;
             }
+            previous_ending = ending;
         }
         if rows.has_trimmed() {
             self.intake
@@ -184,18 +173,28 @@ impl<'a> Records<'a> {
         Ok(())
     }
 
-    fn cells<'r>(
-        &mut self,
-        decoder: &mut Decoder,
-        row: &'r Row,
-    ) -> Result<Vec<Cow<'r, str>>, String> {
-        match &row.fault {
-            Some(fault) => Err(fault.clone()),
-            None => row.cells.iter().map(|cell| self.decode(decoder, cell)).collect(),
-        }
+    /// Doubts a row whose bounds may be wrong. Spreadsheets leave out empty cells at the end too, but they end each line.
+    fn check_row(&mut self, row: &Row, header: &Header, separator: u8, previous_ending: Ending) {
+        let is_short = row.cells.len() < header.width;
+        let (finding, advice) = if separator == b'\t' && row.may_hide_rows() {
+            (
+                "a quoted cell seems to contain whole rows",
+                "if quotes are text here, add --no-quotes",
+            )
+        } else if is_short && [row.ending, previous_ending].contains(&Ending::Backslash) {
+            (
+                "it has too few cells, beside a line that ends in \\\"",
+                "if a backslash escapes quotes, add --escape '\\'",
+            )
+        } else if is_short && row.ending == Ending::File {
+            ("the file ends in the middle of this row", "get the whole file, or end its last line")
+        } else {
+            return;
+        };
+        self.warnings.push(Warning::doubt(finding.to_owned(), advice));
     }
 
-    fn document(&mut self, header: &Header, cells: &[Cow<'_, str>]) -> ParseResult {
+    fn document(&mut self, header: &Header, cells: &[&str]) -> ParseResult {
         let sizes = || {
             format!(
                 "it has {}, and the header {}",
@@ -238,25 +237,10 @@ impl<'a> Records<'a> {
         Ok((key.to_owned(), format!("{{{}}}", members.join(",")).into()))
     }
 
-    fn decode<'t>(
-        &mut self,
-        decoder: &mut Decoder,
-        bytes: &'t [u8],
-    ) -> Result<Cow<'t, str>, String> {
-        let text = decoder.lenient(bytes)?;
-        if let Cow::Owned(text) = &text {
-            let word = text.split([' ', '"']).find(|word| !word.is_ascii()).unwrap_or_default();
-            let finding = format!("it is not UTF-8, and Windows-1252 gives {}", quoted(word));
-            self.warn(finding, "if that is wrong, import again with --encoding NAME");
-        }
-        Ok(text)
-    }
-
     fn submit(&mut self, location: String, parsed: ParseResult) -> Result<(), Failure> {
         match parsed.and_then(|(key, value)| self.object(key, value)) {
             Ok(object) => {
-                self.report_warnings(&location)?;
-                self.intake.submit(Record::Object { location, object })
+                self.intake.submit_object(location, object, std::mem::take(&mut self.warnings))
             }
             Err(reason) => {
                 self.warnings.clear();
@@ -265,33 +249,24 @@ impl<'a> Records<'a> {
         }
     }
 
-    fn object(&mut self, key: String, value: Vec<u8>) -> Result<Object, String> {
+    fn object(&self, key: String, value: Vec<u8>) -> Result<Object, String> {
         if key.trim().is_empty() {
             return Err(format!("its key, {:?}, is empty", self.key_field));
         }
-        let hash = *blake3::hash(key.as_bytes()).as_bytes().first_chunk().expect("it has 32 bytes");
-        if self.keys.contains(&hash) {
-            return Err(format!(
-                "an earlier record has the key {} too, and is kept: choose a --key-field that is unique",
-                quoted(&format_key(key.as_bytes()))
-            ));
-        }
-        if self.keys.len() < MAX_TRACKED_KEYS {
-            self.keys.insert(hash);
-            if self.keys.len() == MAX_TRACKED_KEYS {
-                let finding = "duplicates among the keys from here on are not detected".to_owned();
-                self.warn(finding, "the last record of a key stays");
-            }
-        }
         let content_type = Some(line::JSON.to_owned());
         let value = StoredValue { value: value.into(), content_type, ..StoredValue::default() };
-        Ok(Object { bucket: self.bucket.clone(), key: key.into(), values: vec![value] })
+        Ok(Object {
+            bucket: self.bucket.clone(),
+            key: key.into(),
+            values: vec![value],
+            version: None,
+        })
     }
 
     /// Adds a warning, unless the current record already has one of the same kind.
     fn warn(&mut self, finding: String, advice: &'static str) {
         if self.warnings.iter().all(|warning| warning.advice != advice) {
-            self.warnings.push(Warning { finding, advice });
+            self.warnings.push(Warning { finding, advice, is_doubt: false });
         }
     }
 
@@ -301,7 +276,7 @@ impl<'a> Records<'a> {
 }
 
 impl Header {
-    fn new(cells: &[Cow<'_, str>], width: usize, key_field: &str) -> Result<Self, String> {
+    fn new(cells: &[&str], width: usize, key_field: &str) -> Result<Self, String> {
         let key_column = csv::position_of(key_field, cells).ok_or_else(|| {
             format!("it has no column {}", csv::describe_missing(key_field, cells))
         })?;
@@ -323,7 +298,7 @@ impl Header {
     }
 
     /// Counts the header names that appear in `row`. Returns 0 unless the key column's name is one of them.
-    fn count_shared_names(&self, row: &[Cow<'_, str>]) -> usize {
+    fn count_shared_names(&self, row: &[&str]) -> usize {
         let is_in_row = |name: &String| {
             !name.is_empty() && row.iter().any(|cell| cell.eq_ignore_ascii_case(name))
         };
@@ -334,7 +309,7 @@ impl Header {
     }
 
     /// Whether a row is the header of an appended table: its columns are reordered, or some were added or removed.
-    fn is_redefined_by(&self, row: &[Cow<'_, str>]) -> bool {
+    fn is_redefined_by(&self, row: &[&str]) -> bool {
         let shared = self.count_shared_names(row);
         let in_header = self.cells.iter().filter(|name| !name.is_empty());
         let in_row = row.iter().filter(|cell| !cell.is_empty());
@@ -342,9 +317,16 @@ impl Header {
     }
 
     /// Whether a row could be a header in which columns were renamed.
-    fn resembles(&self, row: &[Cow<'_, str>]) -> bool {
+    fn resembles(&self, row: &[&str]) -> bool {
         row.get(self.key_column).is_some_and(|key| *key == self.cells[self.key_column])
             || self.count_shared_names(row) > 1
+    }
+}
+
+fn cells(decoder: Decoder, row: &Row) -> Result<Vec<&str>, String> {
+    match &row.fault {
+        Some(fault) => Err(fault.clone()),
+        None => row.cells.iter().map(|cell| decoder.decode(cell)).collect(),
     }
 }
 

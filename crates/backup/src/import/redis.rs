@@ -16,6 +16,7 @@ use redis_protocol::resp2::types::BytesFrame;
 use stator_client::human::counted;
 use stator_client::{Expiry, Tls};
 use stator_tool::failure::Failure;
+use stator_tool::import::Origin;
 use stator_tool::keys::format_key;
 use stator_tool::text::ranges;
 
@@ -57,23 +58,41 @@ pub(super) async fn read(source: Redis, intake: Intake) -> Result<(), Failure> {
         ));
     }
     if info.is_cut_off() {
-        intake
-            .note("this replica has lost its master, so it may lack recent writes".to_owned())
-            .await?;
+        let text = "this replica has lost its master, so it may lack recent writes".to_owned();
+        intake.gap(text, "import from the master, or add --partial if it is gone").await?;
+    }
+    let db = source.address.db.unwrap_or(0);
+    let (own, others): (Vec<_>, Vec<_>) = info.databases().partition(|(number, _)| *number == db);
+    if let Some(&(_, keys)) = own.first() {
+        intake.expect(keys).await?;
     }
     let keys = source.read_server(&mut redis, &intake).await?;
-    let other_dbs: Vec<_> = info.databases().filter(|(db, _)| *db != source.address.db).collect();
-    if keys == 0 && other_dbs.is_empty() {
-        let note = "this database is empty; `redis-cli info keyspace` shows which have keys";
-        intake.note(note.to_owned()).await?;
+    match describe_databases(others) {
+        Some(text) if source.address.db.is_some() => intake.note(text).await,
+        Some(text) => {
+            intake
+                .gap(text, "import each database with an address that ends in /N, including /0")
+                .await
+        }
+        None if keys == 0 => {
+            intake
+                .note(
+                    "this database is empty; `redis-cli info keyspace` shows which have keys"
+                        .to_owned(),
+                )
+                .await
+        }
+        None => Ok(()),
     }
-    for (db, count) in other_dbs {
-        let keys = counted(count, "key");
-        intake
-            .note(format!("database {db} has {keys} more: end the address in /{db} for those"))
-            .await?;
-    }
-    Ok(())
+}
+
+/// Names the databases that an import has left out, given their numbers of keys.
+pub(super) fn describe_databases(
+    databases: impl IntoIterator<Item = (u64, u64)>,
+) -> Option<String> {
+    let describe = |(db, count)| format!("database {db} has {} more", counted(count, "key"));
+    let texts: Vec<String> = databases.into_iter().map(describe).collect();
+    (!texts.is_empty()).then(|| texts.join(", "))
 }
 
 /// Parses a `SCAN` reply into its cursor and keys.
@@ -91,6 +110,11 @@ fn parse_scan_reply(reply: BytesFrame) -> Option<(Bytes, Vec<Bytes>)> {
 }
 
 impl Redis {
+    pub(super) fn origin(&self) -> Origin {
+        let address = format!("{}/{}", self.address.server, self.address.db.unwrap_or(0));
+        Origin::Redis { address, bucket: self.bucket.clone() }
+    }
+
     async fn connect(&self, server: &str) -> Result<Connection, Failure> {
         Connection::open(server, &self.address, self.tls.as_ref()).await
     }

@@ -106,11 +106,25 @@ fn text_is_decoded_from_unicode_and_code_pages() {
     for text in [TABLE.to_owned(), format!("[{MIA},{NOAH}]"), format!("{MIA}\r\n{NOAH}")] {
         for bom in ["", "\u{feff}"] {
             assert_people(format!("{bom}{text}"), "");
-            assert_people(utf_16(&format!("{bom}{text}"), u16::to_le_bytes), "");
-            assert_people(utf_16(&format!("{bom}{text}"), u16::to_be_bytes), "");
         }
-        assert_people(windows_1252(&text), "Windows-1252 gives \"Müller,\"");
+        for (encode, name) in
+            [(u16::to_le_bytes as fn(u16) -> [u8; 2], "utf-16le"), (u16::to_be_bytes, "utf-16be")]
+        {
+            assert_people(utf_16(&format!("\u{feff}{text}"), encode), "");
+            assert_outcome(&records(utf_16(&text, encode)), false, &[], "--encoding utf-16le");
+            assert_eq!(
+                read(Cursor::new(utf_16(&text, encode)), Some(name), by_id()).objects["1"],
+                MIA
+            );
+        }
+        assert_outcome(&records(windows_1252(&text)), false, &["2"], "--encoding windows-1252");
+        assert_eq!(
+            read(Cursor::new(windows_1252(&text)), Some("latin-1"), by_id()).objects["1"],
+            MIA
+        );
     }
+    let czech = encoding_rs::WINDOWS_1250.encode("id;name\n1;Dvořák\n").0.into_owned();
+    assert_outcome(&records(czech), false, &[], "line 2: it is not UTF-8");
     let russian = encoding_rs::WINDOWS_1251.encode("id;name\n1;Наталья\n2;Ян\n").0.into_owned();
     assert_outcome(&records(russian.clone()), false, &[], "--encoding");
     let explicit = read(Cursor::new(russian), Some("cp1251"), by_id());
@@ -118,9 +132,8 @@ fn text_is_decoded_from_unicode_and_code_pages() {
 
     let damaged = ["id,name\n1,Zoë\n".as_bytes(), b"2,Zo\xC3\n"].concat();
     assert_outcome(&records(damaged), false, &["1"], "line 3: it is not UTF-8");
-    let truncated = [utf_16("id,name\n1,a\n2,b", u16::to_le_bytes), vec![b'c']].concat();
+    let truncated = [utf_16("\u{feff}id,name\n1,a\n2,b", u16::to_le_bytes), vec![b'c']].concat();
     assert_outcome(&records(truncated), false, &["1"], "line 3: it is not valid UTF-16LE");
-    assert_outcome(&records(*b"PK\x03\x04"), false, &[], "save the sheet as CSV");
 }
 
 #[test]
@@ -137,7 +150,6 @@ fn invalid_row_is_reported_by_line_and_skipped() {
     for (row, message) in [
         ("2,Doe, Jo", "line 5: it has 3 cells, and the header 2"),
         (",Jo", "line 5: its key, \"id\", is empty"),
-        ("1,Jo", "line 5: an earlier record has the key \"1\" too"),
         ("2,\"Jo\r\n4,\"Al\"", "line 5: text follows a closing quote on line 6"),
     ] {
         let result = records(format!("id,name\r\n1,\"a\r\nb\"\r\n\r\n{row}\r\n3,c\r\n"));
@@ -234,11 +246,10 @@ fn short_inputs_never_panic() {
     for file in files {
         let text = format!("{file}\n{file}");
         for (text, separator) in [(text.clone(), b','), (text.replace(',', "\t"), b'\t')] {
-            let mut rows = csv::Rows::new(text.as_bytes(), separator);
-            if separator == b'\t' {
-                rows.disable_quoting();
+            for quoting in [Quoting::Doubled, Quoting::Escaped(b'a'), Quoting::None] {
+                let mut rows = csv::Rows::new(text.as_bytes(), separator, quoting);
+                while rows.next().expect("it is in memory").is_some() {}
             }
-            while rows.next().expect("it is in memory").is_some() {}
         }
         let text = format!("[{{{text}");
         let mut records = json::Splitter::new(text.as_bytes());
@@ -247,12 +258,12 @@ fn short_inputs_never_panic() {
 }
 
 #[test]
-fn tsv_warns_of_merged_rows_and_reads_them_without_quoting() {
+fn tsv_refuses_merged_rows_and_reads_them_without_quoting() {
     let titles = ["\"Untitled", "Song", "Remix 12\"", "\"Heroes\""];
     let rows = titles.iter().enumerate().map(|(id, title)| format!("{id}\t{title}\t1983"));
     let file = format!("id\ttitle\tyear\n{}", rows.collect::<Vec<_>>().join("\r\n"));
-    assert_outcome(&records(file.clone()), true, &["0", "3"], "--no-quotes");
-    let syntax = Some(Syntax::Csv { separator: None, has_quoting: false });
+    assert_outcome(&records(file.clone()), false, &["3"], "--no-quotes");
+    let syntax = Some(Syntax::Csv { separator: None, quoting: Quoting::None });
     let layout = Layout::Records { bucket: "b".into(), key_field: "id".to_owned(), syntax };
     let result = read(Cursor::new(file), None, layout);
     assert_outcome(&result, true, &["0", "1", "2", "3"], "");
@@ -286,4 +297,56 @@ fn key_field_may_be_a_path() {
     assert_outcome(&by("_id", mongo), false, &["12"], "write --key-field '_id.$oid'");
     assert_outcome(&by("a.b", r#"{"a":{"b":1},"a.b":2}"#), true, &["2"], "");
     assert_outcome(&by("a.b.c", r#"{"a":{"x":1},"a.b":{"c":3}}"#), true, &["3"], "");
+}
+
+#[test]
+fn row_that_the_file_cuts_off_is_refused() {
+    assert_outcome(
+        &records("id,balance,currency\n1,2500,EUR\n2,12"),
+        false,
+        &["1"],
+        "line 3: the file ends",
+    );
+    assert_outcome(
+        &records("id,balance,currency\n1,2500\n2,12,EUR"),
+        true,
+        &["1", "2"],
+        "stored as empty",
+    );
+}
+
+#[test]
+fn escaped_quotes_are_read_with_the_flag_and_refused_without() {
+    for (cell, text) in [
+        (r#""{\"size\":5,\"on\":true}""#, r#"{"size":5,"on":true}"#),
+        (r#""27\"""#, r#"27""#),
+        ("\"cut \\\"\nhere\"", "cut \"\nhere"),
+    ] {
+        let file = format!("id,note,stock\n1,{cell},7\n2,plain,7\n");
+        let refused = records(file.clone());
+        assert!(!refused.is_success && refused.messages.contains("--escape"), "{refused:?}");
+        assert!(refused.objects.keys().all(|key| key == "2"), "{refused:?}");
+        assert_eq!(with_escape(file)["note"], text);
+    }
+    for (cell, text) in
+        [(r#"\"a\" b"#, r#""a" b"#), (r#"5\" C:\dir\\"#, r#"5" C:\dir\"#), (r#""a\\""#, r"a\")]
+    {
+        assert_eq!(with_escape(format!("id,note,stock\n1,{cell},7\n"))["note"], text);
+    }
+    assert_outcome(&records("id,path\n1,\"C:\\\"\n2,b\n"), true, &["1", "2"], "");
+}
+
+fn with_escape(file: String) -> serde_json::Value {
+    let syntax = Some(Syntax::Csv { separator: None, quoting: Quoting::Escaped(b'\\') });
+    let layout = Layout::Records { bucket: "b".into(), key_field: "id".to_owned(), syntax };
+    let result = read(Cursor::new(file), None, layout);
+    assert!(result.is_success, "{result:?}");
+    serde_json::from_str(&result.objects["1"]).expect("JSON")
+}
+
+#[test]
+fn doubtful_line_is_refused() {
+    let file = "{\"key\":\"sky\",\"value\":\"blue\"}\n{\"key\":\"sea\",\"text\":\"green\"}";
+    let result = read(Cursor::new(file), None, Layout::Lines { bucket: Some("b".into()) });
+    assert_outcome(&result, false, &["sea"], "--lenient");
 }

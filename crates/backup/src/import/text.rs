@@ -1,17 +1,19 @@
-//! Decodes text files in UTF-8, UTF-16, or a legacy code page as used by spreadsheets.
+//! Decodes text files by their byte-order mark or the encoding that the user names, and otherwise as UTF-8. Nothing
+//! is guessed.
 //!
 //! UTF-8 passes through unchecked and is validated per record, so one bad record doesn't affect the others.
 
-use std::borrow::Cow;
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::path::Path;
 use std::str::FromStr;
 
-use encoding_rs::{UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
+use encoding_rs::UTF_8;
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use stator_tool::failure::Failure;
 
 pub(super) const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+
+pub(super) const NOT_UTF_8: &str = "it is not UTF-8: name the file's encoding, such as --encoding windows-1252 for Western Europe, or save it as UTF-8";
 
 /// A character encoding.
 #[derive(Clone, Copy, Debug)]
@@ -46,43 +48,37 @@ pub(super) struct Text {
 }
 
 impl Text {
-    /// Opens a text input and detects its encoding. A byte-order mark takes precedence over `encoding`.
+    /// Opens a text input. A byte-order mark takes precedence over `encoding`.
     pub(super) fn open(
         input: impl Read + 'static,
         path: &Path,
         encoding: Option<Encoding>,
     ) -> Result<Self, Failure> {
         let name = display_name(path);
-        let mut text = Self { name, bytes: Box::new(input), decoder: Decoder::Undecided };
+        let mut text = Self { name, bytes: Box::new(input), decoder: Decoder::Utf8 };
         let start = text.peek(4)?;
+        let marked = encoding_rs::Encoding::for_bom(&start).map(|(encoding, _)| encoding);
+        let encoding = marked
+            .or(encoding.map(|Encoding(encoding)| encoding))
+            .filter(|encoding| *encoding != UTF_8);
         let refuse = |kind: &str, advice: &str| {
             Err(Failure::usage(format!("{} is {kind}", text.name)).with_advice(advice))
         };
-        let (detected, bom_len) = match start[..] {
+        match start[..] {
             [0xFF, 0xFE, 0, 0] | [0, 0, 0xFE, 0xFF] => return refuse("UTF-32", "save it as UTF-8"),
-            [b'P', b'K', 3, 4] | [0xD0, 0xCF, 0x11, 0xE0] => {
+            _ if encoding.is_none() && start.contains(&0) => {
                 return refuse(
-                    "a workbook or a ZIP archive",
-                    "save the sheet as CSV, or unpack it",
+                    "not UTF-8, since line 1 has zero bytes",
+                    "name its encoding, such as --encoding utf-16le, or save it as UTF-8",
                 );
             }
-            [1..0x80, 0, ..] => (Some(UTF_16LE), 0),
-            [0, 1..0x80, ..] => (Some(UTF_16BE), 0),
-            _ => encoding_rs::Encoding::for_bom(&start)
-                .map_or((None, 0), |(encoding, bom_len)| (Some(encoding), bom_len)),
-        };
-        text.bytes
-            .read_exact(&mut [0; 3][..bom_len])
-            .map_err(|error| read_error(&text.name, &error))?;
-        match detected.or(encoding.map(|Encoding(encoding)| encoding)) {
-            None => {}
-            Some(encoding) if encoding == UTF_8 => text.decoder = Decoder::Utf8,
-            Some(encoding) => {
-                let mut builder = DecodeReaderBytesBuilder::new();
-                text.bytes = Box::new(builder.encoding(Some(encoding)).build(text.bytes));
-                text.decoder = Decoder::Transcoded(encoding.name());
-            }
+            _ => {}
         }
+        let mut builder = DecodeReaderBytesBuilder::new();
+        builder.encoding(encoding).utf8_passthru(true).strip_bom(true);
+        text.bytes = Box::new(builder.build(text.bytes));
+        text.decoder =
+            encoding.map_or(Decoder::Utf8, |encoding| Decoder::Transcoded(encoding.name()));
         Ok(text)
     }
 
@@ -108,26 +104,17 @@ pub(super) fn read_error(name: &str, reason: &dyn std::fmt::Display) -> Failure 
     )
 }
 
-/// Validates a file's records, and tracks the encoding inferred from them.
+/// Validates a file's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Decoder {
-    /// All input so far was ASCII.
-    Undecided,
     Utf8,
-    /// A guess, made when the file isn't UTF-8 and looks Western European.
-    Windows1252,
-    /// Neither UTF-8 nor Windows-1252.
-    Unknown,
     /// Converted to UTF-8 from this encoding, with U+FFFD for invalid bytes.
     Transcoded(&'static str),
 }
 
 impl Decoder {
-    /// Decodes without guessing a code page.
-    pub(super) fn strict(self, bytes: &[u8]) -> Result<&str, String> {
-        let text = std::str::from_utf8(bytes).map_err(|_| {
-            "it is not UTF-8: name the file's encoding, such as --encoding windows-1251, or save it as UTF-8"
-        })?;
+    pub(super) fn decode(self, bytes: &[u8]) -> Result<&str, String> {
+        let text = std::str::from_utf8(bytes).map_err(|_| NOT_UTF_8)?;
         match self {
             Self::Transcoded(name) if text.contains(char::REPLACEMENT_CHARACTER) => {
                 Err(format!("it is not valid {name}: check --encoding, or save the file as UTF-8"))
@@ -135,30 +122,6 @@ impl Decoder {
             _ => Ok(text),
         }
     }
-
-    /// Decodes with a fallback to Windows-1252 where plausible. The result is owned only if the fallback was
-    /// used.
-    pub(super) fn lenient<'a>(&mut self, bytes: &'a [u8]) -> Result<Cow<'a, str>, String> {
-        let strict = self.strict(bytes);
-        match (*self, &strict) {
-            (Self::Undecided, Ok(text)) if !text.is_ascii() => *self = Self::Utf8,
-            (Self::Undecided, Err(_)) if !is_western(bytes) => *self = Self::Unknown,
-            (Self::Undecided | Self::Windows1252, Err(_)) if is_western(bytes) => {
-                *self = Self::Windows1252;
-                return Ok(WINDOWS_1252.decode_without_bom_handling(bytes).0);
-            }
-            _ => {}
-        }
-        strict.map(Cow::Borrowed)
-    }
-}
-
-/// Whether the bytes look like Windows-1252. Western text has isolated accented letters, while other scripts
-/// have long runs of non-ASCII bytes.
-fn is_western(bytes: &[u8]) -> bool {
-    const UNASSIGNED: [u8; 5] = [0x81, 0x8D, 0x8F, 0x90, 0x9D];
-    !bytes.iter().any(|byte| UNASSIGNED.contains(byte))
-        && bytes.split(u8::is_ascii).all(|high| high.len() <= 3)
 }
 
 /// Reads bytes one by one, and counts lines that end with LF, CRLF or CR.

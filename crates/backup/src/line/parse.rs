@@ -16,7 +16,7 @@ use super::members::{format_error, items, members, quoted, scalar_text};
 use super::{JSON, Line, NEVER, TEXT, Warning};
 use crate::files::DEFAULT_CONTENT_TYPE;
 
-const KNOWN_MEMBERS: [&str; 12] = [
+const KNOWN_MEMBERS: [&str; 13] = [
     "bucket",
     "key",
     "version",
@@ -29,6 +29,7 @@ const KNOWN_MEMBERS: [&str; 12] = [
     "expires_at",
     "written_at",
     "siblings",
+    "properties",
 ];
 
 /// The maximum size of `meta` as JSON. Anything longer can't fit in a node's 16 KiB metadata limit.
@@ -41,11 +42,15 @@ pub(crate) fn read(line: &str) -> Result<Line, String> {
     let mut members = Members::parse(line)?;
     let bucket =
         members.take::<String>("bucket")?.map(|bucket| decode_name(&bucket)).transpose()?;
+    let properties = members.take("properties")?;
+    if properties.is_some() && members.0.is_empty() {
+        return Ok(Line { bucket, properties, ..Line::default() });
+    }
     let key =
         members.take_raw("key").ok_or("it has no key: for plain records, add --key-field NAME")?;
     let raw_key = scalar_text(key).ok_or("key must be a string or a number")?;
     let key = decode_name(&raw_key)?;
-    members.take_raw("version");
+    let version = members.take_raw("version").and_then(|version| version.get().parse().ok());
     let mut warnings = Vec::new();
     let values = match members.take_raw("siblings") {
         None => vec![members.take_value(&mut warnings)?],
@@ -63,12 +68,12 @@ pub(crate) fn read(line: &str) -> Result<Line, String> {
     let first = values.first().ok_or("siblings is empty")?;
     if key != raw_key && !is_exported(first) {
         let decoded = String::from_utf8(key.to_vec()).unwrap_or_else(|_| format_key(&key));
-        warnings.push(Warning {
-            finding: format!("the key {} is stored as {}", quoted(&raw_key), quoted(&decoded)),
-            advice: "\"key\" is percent-encoded, so write % as %25 to keep it",
-        });
+        warnings.push(Warning::doubt(
+            format!("the key {} means {}", quoted(&raw_key), quoted(&decoded)),
+            "\"key\" is percent-encoded, so write % as %25 to keep it",
+        ));
     }
-    Ok(Line { bucket, key, values, warnings })
+    Ok(Line { bucket, key, values, version, properties, warnings })
 }
 
 /// Whether a value came from an export, and so needs no warnings. Handwritten lines have no `written_at`.
@@ -83,32 +88,33 @@ fn decode_name(text: &str) -> Result<Bytes, String> {
     })
 }
 
-/// Warns about likely mistakes in a value. `base64` is the text of its `value` member.
+/// Finds likely mistakes in a value. `base64` is the text of its `value` member, unless its type says that it is binary.
 fn lint_value(value: &StoredValue, base64: Option<&str>) -> impl Iterator<Item = Warning> {
     let content_type = value.content_type.as_deref().unwrap_or(DEFAULT_CONTENT_TYPE);
-    let may_be_text =
-        [DEFAULT_CONTENT_TYPE, JSON, "text/"].iter().any(|kind| content_type.starts_with(kind));
-    // Any word of 4, 8 or 12 letters is valid base64, so only padding shows that base64 was intended.
-    let word = base64.filter(|text| may_be_text && !text.is_empty() && !text.ends_with('='));
-    let plain_word = word.map(|text| Warning {
-        finding: format!(
-            "\"value\" is base64, so {} is stored as {} other bytes",
-            quoted(text),
-            value.value.len()
-        ),
-        advice: "write \"text\" instead of \"value\" to store it as it reads",
+    // Any word of 4, 8 or 12 letters is valid base64. Only padding, or a readable result, shows that base64 was intended.
+    let is_readable =
+        value.value.len() > 3 && value.value.iter().all(|byte| matches!(byte, b' '..=b'~' | b'\n'));
+    let word = base64.filter(|text| !text.is_empty() && !text.ends_with('=') && !is_readable);
+    let plain_word = word.map(|text| {
+        Warning::doubt(
+            format!(
+                "\"value\" is base64, so {} means {} other bytes",
+                quoted(text),
+                value.value.len()
+            ),
+            "write \"text\" instead of \"value\", or add the \"content_type\" of the bytes",
+        )
     });
     let is_double_encoded =
         [&b"\"{\\\""[..], b"\"[{\\\""].iter().any(|start| value.value.starts_with(start));
-    let double_encoded = (content_type == JSON && is_double_encoded).then(|| Warning {
-        finding: "\"json\" is a string that contains JSON, and is stored with its quotes"
-            .to_owned(),
-        advice: "write the document itself, or use \"text\"",
+    let double_encoded = (content_type == JSON && is_double_encoded).then(|| {
+        let finding = "\"json\" is a string that contains JSON, with its quotes".to_owned();
+        Warning::doubt(finding, "write the document itself, or use \"text\"")
     });
     let timestamp_ttl =
-        matches!(value.expiry, Expiry::After(ttl) if ttl > MAX_PLAUSIBLE_TTL).then(|| Warning {
-            finding: "\"ttl\" counts seconds from now, and is more than 31 years".to_owned(),
-            advice: "write a point in time as \"expires_at\"",
+        matches!(value.expiry, Expiry::After(ttl) if ttl > MAX_PLAUSIBLE_TTL).then(|| {
+            let finding = "\"ttl\" counts seconds from now, and is more than 31 years".to_owned();
+            Warning::doubt(finding, "write a point in time as \"expires_at\"")
         });
     [plain_word, double_encoded, timestamp_ttl].into_iter().flatten()
 }
@@ -161,18 +167,20 @@ impl<'a> Members<'a> {
             );
         }
         let meta: BTreeMap<String, String> = self.take("meta")?.unwrap_or_default();
+        let content_type: Option<String> = self.take("content_type")?;
+        let is_binary = content_type
+            .as_ref()
+            .is_some_and(|kind| !kind.starts_with(JSON) && !kind.starts_with("text/"));
         let value = StoredValue {
             value,
-            content_type: Some(
-                self.take("content_type")?.unwrap_or_else(|| default_type.to_owned()),
-            ),
+            content_type: Some(content_type.unwrap_or_else(|| default_type.to_owned())),
             // The names become HTTP headers, which are case-insensitive.
             meta: meta.into_iter().map(|(name, text)| (name.to_lowercase(), text)).collect(),
             expiry: self.take_expiry()?,
             written_at: self.take("written_at")?,
         };
         if !is_exported(&value) {
-            warnings.extend(lint_value(&value, base64.as_deref()));
+            warnings.extend(lint_value(&value, if is_binary { None } else { base64.as_deref() }));
         }
         Ok(value)
     }

@@ -10,7 +10,7 @@ fn value(bytes: &[u8], content_type: &str) -> StoredValue {
 fn line(bucket: &[u8], key: &[u8], values: &[StoredValue]) -> String {
     let object =
         StoredObject { values: values.to_vec(), etag: Some("\"17\"".into()), context: None };
-    let text = write(ObjectName { bucket, key }, &object, false);
+    let text = write(ObjectName { bucket, key }, &object, false, None);
     let text = String::from_utf8(text).expect("JSON is text");
     text.strip_suffix('\n').expect("a whole line").to_owned()
 }
@@ -44,7 +44,7 @@ fn object_round_trips_exactly() {
         let key = Bytes::copy_from_slice(key);
         assert_eq!(
             parsed,
-            Line { bucket, key, values: values.to_vec(), warnings: vec![] },
+            Line { bucket, key, values: values.to_vec(), ..Line::default() },
             "{text}"
         );
     }
@@ -63,7 +63,7 @@ fn line_omits_defaults() {
     );
     let permanent = StoredValue { expiry: Expiry::Never, ..value(b"x", TEXT) };
     let object = StoredObject { values: vec![permanent], ..StoredObject::default() };
-    let text = write(ObjectName { bucket: b"b", key: b"k" }, &object, true);
+    let text = write(ObjectName { bucket: b"b", key: b"k" }, &object, true, None);
     assert!(String::from_utf8_lossy(&text).contains(r#""expires_at":"never""#));
 }
 
@@ -72,7 +72,7 @@ fn only_key_and_value_are_required() {
     let parsed = read(r#" {"key": "a", "text": "b"} "#).expect("a line");
     assert_eq!(
         parsed,
-        Line { bucket: None, key: "a".into(), values: vec![value(b"b", TEXT)], warnings: vec![] }
+        Line { bucket: None, key: "a".into(), values: vec![value(b"b", TEXT)], ..Line::default() }
     );
 }
 
@@ -130,6 +130,8 @@ fn likely_mistakes_get_warnings() {
         (r#"{"key":"a","json":"{\"n\":1}"}"#, Some("the document itself")),
         (r#"{"key":"a","text":"x","ttl":1893456000}"#, Some("\"expires_at\"")),
         (r#"{"key":"a","value":"/wA="}"#, None),
+        (r#"{"key":"a","value":"YWJjZGVm"}"#, None),
+        (r#"{"key":"a","value":"blue","content_type":"application/octet-stream"}"#, None),
         (r#"{"key":"a","value":"blue","content_type":"image/png"}"#, None),
         (r#"{"key":"a%25","value":"blue","written_at":"2026-01-01T00:00:00Z"}"#, None),
     ] {

@@ -2,23 +2,24 @@ use super::*;
 
 #[test]
 fn manifest_omits_defaults_and_round_trips() {
-    let head = |content_type: &str, meta: &[(&str, &str)]| Head {
+    let value = |content_type: &str, meta: &[(&str, &str)]| StoredValue {
         content_type: Some(content_type.to_owned()),
         meta: meta.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect(),
-        ..Head::default()
+        expiry: Expiry::Never,
+        ..StoredValue::default()
     };
     let mut manifest = Manifest::default();
-    let digest = [(DIGEST_META, "ab")];
     manifest.set(
         b"a.json",
-        Entry::new(&head("application/json", &digest), Some("application/json"), None),
+        Entry::new(&value("application/json", &[]), Some("application/json"), false),
     );
-    manifest.set(b"plain", Entry::new(&head(DEFAULT_CONTENT_TYPE, &[]), None, None));
+    manifest.set(b"plain", Entry::new(&value(DEFAULT_CONTENT_TYPE, &[]), None, false));
     assert_eq!(manifest.encode(), "");
+    assert_eq!(Entry::new(&value("text/x", &[]), None, true).expiry(), Expiry::Never);
 
-    let at = "2026-01-01T00:00:00.000Z";
-    manifest
-        .set(b"100%\xff", Entry::new(&head("text/x", &[("a", "b")]), None, Some(at.to_owned())));
+    let expiry = Expiry::At(humantime::parse_rfc3339("2026-01-01T00:00:00Z").expect("a time"));
+    let expiring = StoredValue { expiry, ..value("text/x", &[("a", "b")]) };
+    manifest.set(b"100%\xff", Entry::new(&expiring, None, false));
     let line = r#"{"key":"100%25%FF","expires_at":"2026-01-01T00:00:00.000Z","content_type":"text/x","meta":{"a":"b"}}"#;
     assert_eq!(manifest.encode(), format!("{line}\n"));
 
@@ -28,17 +29,6 @@ fn manifest_omits_defaults_and_round_trips() {
     assert_eq!(loaded.get(b"100%\xff"), manifest.get(b"100%\xff"));
     manifest.set(b"100%\xff", Entry::default());
     assert_eq!(manifest.encode(), "");
-}
-
-#[test]
-fn entry_detects_changed_object_or_file() {
-    let head = |etag: &str| Head { etag: Some(etag.to_owned()), ..Head::default() };
-    let entry = Entry { blake3: Some("ab".to_owned()), ..Entry::new(&head("1"), None, None) };
-    assert!(entry.matches(&head("1"), "ab"));
-    assert!(!entry.matches(&head("2"), "ab") && !entry.matches(&head("1"), "cd"));
-    // An entry from an older version has no ETag. It must not match even an object without one.
-    let legacy = Entry { blake3: Some("ab".to_owned()), ..Entry::default() };
-    assert!(!legacy.matches(&head("1"), "ab") && !legacy.matches(&Head::default(), "ab"));
 }
 
 #[test]

@@ -1,4 +1,5 @@
 use serde_json::{Value, json};
+use stator_tool::bucket::Bucket;
 
 use super::*;
 
@@ -28,21 +29,4 @@ fn only_overrides_are_saved_and_read_back() {
     let loaded = read(dir.path()).expect("valid").expect("there");
     assert_eq!(loaded.name.as_deref(), Some("b"));
     assert_eq!(Value::Object(loaded.settings), json!({ "conflicts": "lww", "ttl": 1800 }));
-}
-
-#[test]
-fn unauthorized_error_mentions_secret() {
-    let problem = stator_client::Problem {
-        status: 401,
-        slug: "unauthorized".to_owned(),
-        title: String::new(),
-        detail: "administration requires a token".to_owned(),
-        outcome: stator_client::Outcome::Refused,
-        retry_after: None,
-    };
-    let failure = restore_error(ClientError::Problem(Box::new(problem)), Path::new("backup"));
-    let message = format!("{failure:?}");
-    assert!(
-        message.contains("STATOR_SECRET_FILE") && message.contains("backup/.stator-bucket.json")
-    );
 }

@@ -1,17 +1,25 @@
-//! The HTTP client for `object_store`. It signs redirected requests again, and keeps the details of error responses.
+//! The HTTP client for `object_store`. It adds checksums, signs a request again after a redirect or with new credentials,
+//! and keeps the details of error responses.
+
+use std::sync::Arc;
 
 use async_trait::async_trait;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use futures_util::StreamExt;
-use http::Uri;
 use http::header::LOCATION;
-use object_store::ClientOptions;
-use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
+use http::{HeaderValue, Method, Uri};
+use http_body_util::BodyExt;
+use md5::{Digest, Md5};
+use object_store::aws::AwsAuthorizer;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
+use object_store::{ClientOptions, CredentialProvider};
 use reqwest::Certificate;
 use url::Url;
 
+use super::credentials::Credentials;
 use super::environment::parse_url;
 use super::error::ErrorResponse;
 use super::transport::Transport;
@@ -28,10 +36,10 @@ pub(super) struct Connector {
     pub(super) signer: Option<Signer>,
 }
 
-/// Re-signs a redirected request, since the signature covers the URL.
+/// Signs a request again, since the signature covers its URL and its token.
 #[derive(Clone, Debug)]
 pub(super) struct Signer {
-    pub(super) credentials: AwsCredentialProvider,
+    pub(super) credentials: Arc<Credentials>,
     pub(super) region: String,
 }
 
@@ -52,23 +60,43 @@ impl HttpConnector for Connector {
 #[async_trait]
 impl HttpService for Service {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        if self.signer.is_some() && request.method() == Method::PUT {
+            add_checksum(&mut request).await?;
+        }
         let mut redirects = 0;
+        let mut has_renewed = false;
         loop {
             let response = self.transport.send(request.clone()).await?;
             if response.status().is_success() {
                 return Ok(response);
             }
-            let next =
-                redirect_target(request.uri(), &response).filter(|_| redirects < MAX_REDIRECTS);
-            let Some((next, signer)) = next.zip(self.signer.as_ref()) else {
-                return Err(HttpError::new(HttpErrorKind::Unknown, read_error(response).await));
-            };
-            *request.uri_mut() = next;
-            let result = signer.sign(&mut request).await;
-            result.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
-            redirects += 1;
+            let next = redirect_target(request.uri(), &response);
+            let error = read_error(response).await;
+            match (&self.signer, next) {
+                (Some(_), Some(next)) if redirects < MAX_REDIRECTS => {
+                    *request.uri_mut() = next;
+                    redirects += 1;
+                }
+                (Some(signer), None) if error.is_expired_token() && !has_renewed => {
+                    signer.credentials.expire().await;
+                    has_renewed = true;
+                }
+                _ => return Err(HttpError::new(HttpErrorKind::Unknown, error)),
+            }
+            if let Some(signer) = &self.signer {
+                let result = signer.sign(&mut request).await;
+                result.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
+            }
         }
     }
+}
+
+/// A bucket with Object Lock takes no upload without one. Unlike the `x-amz-checksum-` headers, every store knows this.
+async fn add_checksum(request: &mut HttpRequest) -> Result<(), HttpError> {
+    let body = request.body().clone().collect().await?.to_bytes();
+    let digest = HeaderValue::try_from(STANDARD.encode(Md5::digest(body)));
+    request.headers_mut().insert("content-md5", digest.expect("base64 is a header's value"));
+    Ok(())
 }
 
 /// The redirect target of a response, unless it downgrades from TLS to plain HTTP.
@@ -100,6 +128,7 @@ impl Signer {
         // decoder.
         let digest = request.headers().get("x-amz-content-sha256");
         let digest = digest.and_then(|hex| blake3::Hash::from_hex(hex.as_bytes()).ok());
+        request.headers_mut().remove("x-amz-security-token");
         AwsAuthorizer::new(&credential, "s3", &self.region)
             .with_sign_payload(digest.is_some())
             .try_authorize(request, digest.as_ref().map(|digest| &digest.as_bytes()[..]))

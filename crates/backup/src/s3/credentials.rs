@@ -21,7 +21,7 @@ use url::{Url, form_urlencoded};
 
 use super::client::Connector;
 use super::config::invalid_option;
-use super::environment::is_printable;
+use super::environment::{Environment, is_printable};
 use super::error::{RequestError, xml_element};
 use super::source::{ContainerToken, Source};
 
@@ -31,7 +31,8 @@ const RENEWAL_MARGIN: Duration = Duration::from_mins(5);
 const DEFAULT_LIFETIME: Duration = Duration::from_mins(1);
 
 pub(super) struct Credentials {
-    source: Source,
+    source: Mutex<Source>,
+    region: String,
     client: HttpClient,
     cached: Mutex<Option<Lease>>,
 }
@@ -44,6 +45,7 @@ struct Lease {
 impl Credentials {
     pub(super) fn new(
         source: Source,
+        region: &str,
         options: &ClientOptions,
         cas: &[Certificate],
     ) -> Result<Self, Failure> {
@@ -56,11 +58,27 @@ impl Credentials {
         }
         let connector = Connector { cas: cas.to_vec(), signer: None };
         let client = connector.connect(&options).map_err(|error| invalid_option(&error))?;
-        Ok(Self { source, client, cached: Mutex::default() })
+        Ok(Self {
+            source: source.into(),
+            region: region.to_owned(),
+            client,
+            cached: Mutex::default(),
+        })
+    }
+
+    /// Drops credentials that the store no longer accepts. An agent may have rewritten the profile meanwhile.
+    pub(super) async fn expire(&self) {
+        let current =
+            Environment::from_process().and_then(|found| Source::choose(&found, &self.region));
+        if let Ok(keys @ Source::Keys { .. }) = current {
+            *self.source.lock().await = keys;
+        }
+        *self.cached.lock().await = None;
     }
 
     async fn fetch(&self) -> Result<Lease, RequestError> {
-        let (name, url, lease) = match &self.source {
+        let source = self.source.lock().await;
+        let (name, url, lease) = match &*source {
             Source::Keys { id, secret, token } => {
                 let (key_id, secret_key, token) = (id.clone(), secret.clone(), token.clone());
                 let credential = Arc::new(AwsCredential { key_id, secret_key, token });

@@ -34,6 +34,13 @@ impl ErrorResponse {
         }
     }
 
+    pub(super) fn is_expired_token(&self) -> bool {
+        matches!(
+            &*self.code,
+            "ExpiredToken" | "InvalidToken" | "TokenRefreshRequired" | "InvalidTokenId"
+        )
+    }
+
     fn advice(&self) -> Option<String> {
         let advice = match (self.status, &*self.code) {
             (301, _)
@@ -46,7 +53,7 @@ impl ErrorResponse {
                 let region = self.region.as_deref().unwrap_or("the region of the bucket");
                 return Some(format!("set AWS_REGION to {region}"));
             }
-            (_, "ExpiredToken" | "InvalidToken" | "TokenRefreshRequired" | "InvalidTokenId") => {
+            _ if self.is_expired_token() => {
                 "renew the temporary credentials, including AWS_SESSION_TOKEN"
             }
             (_, "RequestTimeTooSkewed") => "set the clock of this machine",

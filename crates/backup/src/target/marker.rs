@@ -1,17 +1,20 @@
 //! The marker file that identifies a target. It records the format version, and the salt if backups are
-//! encrypted.
+//! encrypted. It is the oldest file, and so the first that a store's expiry rule removes. Each manifest can stand in for it.
 
+use std::collections::BTreeSet;
 use std::io::{self, Read};
 use std::path::Path;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use stator_client::credential_file;
+use stator_tool::backup::format::Time;
 use stator_tool::failure::Failure;
 
 use crate::paced::partial_name;
-use crate::seal::{SALT_LEN, Seal, random};
+use crate::seal::{SALT_LEN, Seal, random, salt_of};
 use crate::store::{CreateOutcome, Store, create_once};
 
 pub const MARKER_FILE: &str = "stator-backup.json";
@@ -28,6 +31,9 @@ pub(super) struct Marker {
     /// A known value encrypted with the key, in base64. Used to verify the key.
     #[serde(skip_serializing_if = "Option::is_none")]
     check: Option<String>,
+    /// If the file is gone, the name and contents of the manifest that verifies the key instead.
+    #[serde(skip)]
+    manifest: Option<(String, Bytes)>,
 }
 
 /// The backup encryption key, as read from a key file.
@@ -103,7 +109,9 @@ fn windows_encodings(text: &str) -> [Vec<u8>; 5] {
 
 impl Marker {
     pub(super) async fn read(store: &dyn Store, location: &str) -> Result<Option<Self>, Failure> {
-        let Some(text) = store.read(MARKER_FILE).await? else { return Ok(None) };
+        let Some(text) = store.read(MARKER_FILE).await? else {
+            return Self::recover(store, location).await;
+        };
         let marker: Self =
             serde_json::from_slice(&text).map_err(|error| damaged(location, error))?;
         if marker.format != FORMAT_VERSION {
@@ -114,23 +122,57 @@ impl Marker {
         Ok(Some(marker))
     }
 
+    /// Derives the marker from the newest manifest that tells it. Returns `None` if there are no backups.
+    async fn recover(store: &dyn Store, location: &str) -> Result<Option<Self>, Failure> {
+        let files = store.list("backups").await?;
+        let times: BTreeSet<Time> =
+            files.iter().filter_map(|file| Time::from_file_name(&file.name)).collect();
+        for time in times.iter().rev() {
+            let name = format!("backups/{time}");
+            let Some(bytes) = store.read(&name).await? else { continue };
+            let salt = salt_of(&bytes).map(|salt| STANDARD.encode(salt));
+            if salt.is_some() || Seal::plain().open(&name, bytes.to_vec()).is_ok() {
+                let manifest = Some((name, bytes));
+                return Ok(Some(Self { format: FORMAT_VERSION, salt, check: None, manifest }));
+            }
+        }
+        if times.is_empty() {
+            return Ok(None);
+        }
+        Err(damaged(location, "it is missing, and the backups there don't have its salt"))
+    }
+
     /// Writes the marker of a new target and returns its seal. Returns `None` if another process wrote a
     /// marker first.
     pub(super) async fn create(
         store: &dyn Store,
         key: Option<&Key>,
     ) -> Result<Option<Seal>, Failure> {
-        let (mut marker, mut seal) =
-            (Self { format: FORMAT_VERSION, salt: None, check: None }, Seal::plain());
-        if let Some(key) = key {
-            let salt = new_salt(store).await?;
-            seal = key.new_seal(&salt)?;
+        let seal = match key {
+            Some(key) => key.new_seal(&new_salt(store).await?)?,
+            None => Seal::plain(),
+        };
+        Ok(Self::write(store, &seal).await?.then_some(seal))
+    }
+
+    /// Writes the file again if it is gone.
+    pub(super) async fn put_back(&self, store: &dyn Store, seal: &Seal) -> Result<(), Failure> {
+        if self.manifest.is_some() {
+            Self::write(store, seal).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns `false` if the target has another marker.
+    async fn write(store: &dyn Store, seal: &Seal) -> Result<bool, Failure> {
+        let mut marker = Self { format: FORMAT_VERSION, salt: None, check: None, manifest: None };
+        if let Some(salt) = seal.salt() {
             let check = seal.seal(MARKER_FILE, MARKER_FILE.as_bytes()).map_err(Failure::new)?;
-            (marker.salt, marker.check) =
-                (Some(STANDARD.encode(salt)), Some(STANDARD.encode(check)));
+            marker.salt = Some(STANDARD.encode(salt));
+            marker.check = Some(STANDARD.encode(check));
         }
         let text = serde_json::to_vec(&marker).expect("all keys are strings");
-        Ok(create_once(store, MARKER_FILE, text.into()).await?.then_some(seal))
+        create_once(store, MARKER_FILE, text.into()).await
     }
 
     /// Verifies the key and returns the seal for the target's files.
@@ -167,6 +209,10 @@ impl Marker {
         let check = self.check.as_ref().and_then(|check| STANDARD.decode(check).ok());
         self.salt.is_some() == seal.is_encrypted()
             && check.is_none_or(|check| seal.open(MARKER_FILE, check).is_ok())
+            && self
+                .manifest
+                .as_ref()
+                .is_none_or(|(name, bytes)| seal.open(name, bytes.to_vec()).is_ok())
     }
 }
 

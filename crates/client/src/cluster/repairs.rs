@@ -16,6 +16,9 @@ pub struct RepairsDocument {
     pub pending: Vec<String>,
     /// Those that could not be queried.
     pub unknown: Vec<String>,
+    /// Whether all owners had lost a partition, and nobody has acknowledged that.
+    #[serde(default)]
+    pub has_lost_partitions: bool,
 }
 
 impl RepairsDocument {

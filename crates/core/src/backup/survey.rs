@@ -32,6 +32,8 @@ pub struct Survey {
     pub skips_distant: bool,
     /// The members of regions with a single replica, which acknowledge writes alone. None of them may be missing.
     pub required: BTreeSet<NodeId>,
+    /// The members of each region. Those that are in none count as one more region.
+    pub regions: Vec<BTreeSet<NodeId>>,
 }
 
 impl Survey {
@@ -49,6 +51,13 @@ impl Survey {
             let others = reports.keys().filter(|owner| !report.owners.contains(owner));
             self.drained.extend(others.map(|&owner| (node, owner)));
         }
+    }
+
+    /// The largest number of these nodes that share a region.
+    pub(super) fn most_in_one_region(&self, nodes: &BTreeSet<NodeId>) -> usize {
+        let region = |node| self.regions.iter().position(|members| members.contains(node));
+        let neighbours = |node| nodes.iter().filter(|other| region(other) == region(node)).count();
+        nodes.iter().map(neighbours).max().unwrap_or(0)
     }
 
     pub fn is_skipped(&self, node: NodeId) -> bool {

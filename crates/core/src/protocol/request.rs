@@ -291,6 +291,9 @@ pub enum Precedence {
     /// At this stamp, or just after those that the writer has seen. A typed write also keeps the values that it finds. Used by a
     /// restore, so that it loses to the writes that its read has missed (rule 24).
     Yielding(Stamp),
+    /// Like [`Self::Yielding`] for a plain value, but refused with [`RequestError::TooManySiblings`] if the minting replica has a
+    /// version that the context doesn't cover. Used by an import, which must neither revive a deleted key nor add a sibling.
+    Exclusive(Stamp),
 }
 
 impl Precedence {
@@ -675,7 +678,7 @@ pub enum RequestError {
     Converting,
     /// The database has been converted to a strong one. Nothing was written.
     #[error(
-        "this Redis database is strong now: use the bucket with strong. before its name, or repeat the Redis command"
+        "this Redis database is strong: use the bucket with strong. before its name, or repeat the Redis command"
     )]
     Converted,
     /// The request would delete a value whose expiry is disputed (rule 25). Nothing was written.

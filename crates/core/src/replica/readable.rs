@@ -284,7 +284,7 @@ impl ReadablePartitions {
     ) {
         if !self.contains(partition) && self.total_losses.insert(partition) {
             let mut batch = Batch::new();
-            batch.put(Keyspace::Meta, total_loss_key(partition), Bytes::from_static(LOST));
+            mark_total_loss(&mut batch, partition);
             commits.write(batch, out);
         }
     }
@@ -420,7 +420,7 @@ impl ReadablePartitions {
             {
                 total_losses += 1;
                 self.total_losses.insert(partition);
-                batch.put(Keyspace::Meta, total_loss_key(partition), Bytes::from_static(LOST));
+                mark_total_loss(&mut batch, partition);
             }
             let Recovery { lost, synced_with, .. } = recovery;
             for (owner, PeerLoss { lost_at, .. }) in
@@ -483,6 +483,11 @@ pub fn mark_partitions_lost(batch: &mut Batch, partitions: impl IntoIterator<Ite
         Rounds::mark_unknown(batch, [partition]);
         replica::delete_snapshot(batch, partition);
     }
+}
+
+/// Reports a partition as lost until an operator acknowledges that, so that no backup or export passes for complete.
+pub(super) fn mark_total_loss(batch: &mut Batch, partition: Partition) {
+    batch.put(Keyspace::Meta, total_loss_key(partition), Bytes::from_static(LOST));
 }
 
 /// Whether every write that this node may have acknowledged has been recovered. This requires all other

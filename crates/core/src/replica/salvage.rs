@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::readable::mark_partitions_lost;
+use super::readable::{mark_partitions_lost, mark_total_loss};
 use super::{Rounds, StoreKey, delete_snapshot};
 use crate::bucket::BucketFact;
 use crate::identity::NodeId;
@@ -136,6 +136,7 @@ impl SalvageAction {
             Self::Quarantine => delete_snapshot(batch, partition),
             Self::AcceptLoss => {
                 delete_snapshot(batch, partition);
+                mark_total_loss(batch, partition);
                 rounds.skip_lost(batch, partition, recorded, now);
             }
         }

@@ -183,6 +183,9 @@ impl Write<'_> {
         if self.rule == ConflictRule::Siblings && self.context == Context::default() {
             check_not_counter_base(&state, &content, wall)?;
         }
+        if matches!(self.precedence, Precedence::Exclusive(_)) {
+            check_covered(&state, &self.context)?;
+        }
         check_overwrite(&state, &self.context, wall).map_err(MintError::Type)?;
         let stamp = match self.precedence {
             Precedence::Newest => {
@@ -190,9 +193,9 @@ impl Write<'_> {
                 Stamp::mint(wall, seen)
             }
             Precedence::AboveSeen => self.context.stamp.next(),
-            Precedence::AtMost(stamp) | Precedence::Yielding(stamp) => {
-                stamp.max(self.context.stamp.next())
-            }
+            Precedence::AtMost(stamp)
+            | Precedence::Yielding(stamp)
+            | Precedence::Exclusive(stamp) => stamp.max(self.context.stamp.next()),
         };
         stamps.record(stamp, wall);
         let (dot, entries) = (mint(), state.entries().to_vec());
@@ -216,6 +219,14 @@ impl Write<'_> {
 /// previous state under either conflict rule.
 fn is_single_newer_version(state: &ObjectState, previous: Stamp) -> bool {
     state.entries().is_empty() && matches!(state.siblings(), [only] if only.stamp > previous)
+}
+
+/// Refuses a put that would not be the object's only version.
+fn check_covered(state: &ObjectState, context: &Context) -> Result<(), MintError> {
+    match state.siblings().iter().filter(|sibling| !context.covers(sibling.dot)).count() {
+        0 => Ok(()),
+        others => Err(MintError::TooManySiblings { siblings: others as u32 + 1, max: 1 }),
+    }
 }
 
 /// Refuses to put a number that would silently become a counter's base. For example, a counter at 1 would

@@ -33,6 +33,7 @@ mod shared_collections;
 mod slow_links;
 mod slow_replica;
 mod tools;
+mod transfers;
 mod upgrade;
 
 use std::cell::Cell;

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! episodes      run a tool beside an application, kill it, and run it again
+//! transfers     the episodes of import and export
 //! claims        hold verify, the status and safe-to-stop against the disks
 //! application   writes unique values, and knows which of them a bucket must and may hold
 //! connection    a tool's cluster; `routes` has its requests, and `values` their documents
@@ -18,6 +19,7 @@ mod episodes;
 mod executor;
 mod routes;
 mod storage;
+mod transfers;
 mod values;
 
 use std::cell::RefCell;

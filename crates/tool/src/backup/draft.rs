@@ -29,6 +29,7 @@ pub struct Draft {
 pub struct Source {
     pub now: Time,
     pub partitions: PartitionCount,
+    pub cluster: String,
     pub members: Vec<u64>,
     /// A random number.
     pub salt: u128,
@@ -50,6 +51,7 @@ pub async fn start_draft(
         .with_advice("move that file out of backups/"));
     };
     let mut backup = Backup::new(time, source.partitions.get());
+    backup.cluster = source.cluster;
     backup.members = source.members;
     let mut warnings = Vec::new();
     if time.seconds_since(source.now) > MAX_AHEAD_SECONDS {
@@ -69,12 +71,14 @@ pub async fn start_draft(
             break;
         }
     }
-    if let Some(last) = last.as_ref().filter(|last| last.is_from_other_cluster(&backup)) {
-        let time = last.started_at();
-        warnings.push(format!(
-            "the backup of {time} in {location} is of another cluster. To restore that one, add \
-             --at {time}; `stator backup prune` deletes it like any other"
-        ));
+    if let Some(last) = &last
+        && !last.is_of_cluster(&backup.cluster, &backup.members)
+    {
+        return Err(Failure::new(format!(
+            "{location} has the backups of another cluster, such as that of {}, so nothing was saved",
+            last.started_at()
+        ))
+        .with_advice("give this cluster a folder of its own. If it replaces that one, restore from here first"));
     }
     let is_retry = attempt.is_some();
     let base = match attempt {

@@ -11,6 +11,8 @@ use stator_core::merkle::{LEAVES, LeafIndex, TreeSum};
 use stator_core::object::{NameError, ObjectKey};
 use stator_core::token::{Partition, PartitionCount, Token};
 
+use crate::failure::Failure;
+
 /// A backup's start time in whole seconds, which also serves as its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Time(u64);
@@ -145,6 +147,12 @@ pub struct Backup {
     /// The buckets that were dropped while the backup ran. Each also has an entry in `gaps`.
     #[prost(bytes = "bytes", repeated, tag = "12")]
     pub missing_buckets: Vec<Bytes>,
+    /// The cluster's id. Empty if an older version didn't record it.
+    #[prost(string, tag = "13")]
+    pub cluster: String,
+    /// Whether the operator has asked to leave out the other regions. That has an entry in `gaps`.
+    #[prost(bool, tag = "14")]
+    pub skips_regions: bool,
 }
 
 /// The number of times that a bucket has been dropped.
@@ -246,8 +254,26 @@ impl Backup {
         self.packs.iter().map(|pack| pack.name.clone()).collect()
     }
 
-    pub fn is_from_other_cluster(&self, other: &Self) -> bool {
-        !self.members.is_empty() && !self.members.iter().any(|id| other.members.contains(id))
+    /// Whether it is a backup of the cluster with this id and these members, as far as it tells.
+    pub fn is_of_cluster(&self, id: &str, members: &[u64]) -> bool {
+        if !self.cluster.is_empty() && !id.is_empty() {
+            return self.cluster == id;
+        }
+        self.members.is_empty() || self.members.iter().any(|member| members.contains(member))
+    }
+
+    /// Whether it may lack data that the cluster had. A bucket that was dropped meanwhile is gone there too.
+    pub const fn has_gaps(&self) -> bool {
+        self.gaps.len() > self.missing_buckets.len()
+    }
+
+    /// Fails if it has a gap that nobody has asked for.
+    pub fn check(&self) -> Result<(), Failure> {
+        if self.gaps.len() <= self.missing_buckets.len() + usize::from(self.skips_regions) {
+            return Ok(());
+        }
+        let gaps = self.gaps.join("; ");
+        Err(Failure::new(format!("the backup of {} has gaps: {gaps}", self.started_at())))
     }
 
     /// The number of partitions, or `None` if the file is damaged.

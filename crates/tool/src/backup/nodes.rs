@@ -14,12 +14,13 @@ use stator_core::identity::NodeId;
 use stator_core::protocol::copy::{Copied, CopyRequest};
 use stator_core::ring::RingVersion;
 use stator_core::time::Instant;
+use stator_status::survey::ClusterReport;
 use tokio::sync::Mutex;
 
 use crate::cluster::Remote;
 use crate::cluster::is_unauthorized;
 use crate::failure::Failure;
-use crate::survey::query_status;
+use crate::survey::query_reports;
 
 /// The maximum age of the cluster view while the backup is waiting or retrying.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -49,6 +50,8 @@ pub(crate) struct ClusterView {
     pub(crate) survey: Arc<Survey>,
     pub(crate) nodes: Arc<BTreeMap<NodeId, ReachableNode>>,
     pub(crate) names: Arc<BTreeMap<NodeId, String>>,
+    /// The partitions that all owners had lost, unless an operator has acknowledged that.
+    pub(crate) lost_partitions: BTreeSet<u32>,
 }
 
 pub(crate) struct ReachableNode {
@@ -67,6 +70,7 @@ impl Nodes {
             survey,
             nodes,
             names,
+            lost_partitions: BTreeSet::new(),
         };
         Self { view: Mutex::new(view), region: None }
     }
@@ -104,12 +108,16 @@ impl Nodes {
         if cached.is_younger_than(POLL_INTERVAL) {
             return Ok(cached.clone());
         }
-        let (seed, seed_id, responses) = cached.survey_members().await?;
+        let (seed, seed_id, report) = cached.survey_members().await?;
+        let lost_partitions =
+            report.responses().flat_map(|node| &node.lost_partitions).copied().collect();
+        let responses = stator_status::survey::Survey::<NodeDocument>::from(report);
         let mut survey = Survey::clone(&cached.survey);
         let regions = responses.regions;
         survey.distant = self.distant_members(&regions);
         survey.required =
             member_ids(regions.iter().filter(|region| regions.len() > 1 && region.replicas <= 1));
+        survey.regions = regions.iter().map(|region| member_ids([region].into_iter())).collect();
         survey.skips_distant = self.region.is_some();
         let mut others = Vec::new();
         let (mut reports, mut nodes, mut names) =
@@ -144,6 +152,7 @@ impl Nodes {
             survey,
             nodes,
             names,
+            lost_partitions,
         };
         Ok(cached.clone())
     }
@@ -197,7 +206,7 @@ fn member_ids<'a>(regions: impl Iterator<Item = &'a RegionDocument>) -> BTreeSet
     regions.flat_map(|region| &region.members).filter_map(|id| parse_id(id)).collect()
 }
 
-fn parse_id(text: &str) -> Option<NodeId> {
+pub(crate) fn parse_id(text: &str) -> Option<NodeId> {
     u64::from_str_radix(text, 16).ok().map(NodeId::new)
 }
 
@@ -244,12 +253,10 @@ impl ClusterView {
     }
 
     /// Surveys the cluster through the first node that responds. Also returns that node's client and id.
-    async fn survey_members(
-        &self,
-    ) -> Result<(Remote, String, stator_status::survey::Survey), ClientError> {
+    async fn survey_members(&self) -> Result<(Remote, String, ClusterReport), ClientError> {
         let survey_via = async |client: &Remote| {
             let seed_id = client.node_report(Detail::Sums).await?.node.id;
-            Ok((client.clone(), seed_id, query_status(client, Detail::Partitions).await?))
+            Ok((client.clone(), seed_id, query_reports(client, Detail::Partitions).await?))
         };
         let error = match survey_via(&self.seed).await {
             Ok(result) => return Ok(result),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, stream};
 use stator_client::ClientError;
+use stator_client::human::counted;
 use stator_core::backup::{CopiedLeaf, CopyAction, PartitionCopy};
 use stator_core::identity::NodeId;
 use stator_core::merkle::TreeSum;
@@ -39,7 +40,7 @@ const CONCURRENCY_BOUNDS: (usize, usize) = (8, 128);
 const PACK_BYTES: u64 = 16 << 20;
 /// The limit on concurrent pack writes to the target.
 const MAX_PACKS_IN_FLIGHT: usize = 3;
-/// The maximum number of unavailable replicas. Skipping one is safe because an acknowledged write is on W
+/// The maximum number of unavailable replicas in each region. Skipping one is safe because an acknowledged write is on W
 /// nodes, 2 by default.
 const MAX_MISSING_REPLICAS: usize = 1;
 /// How long to wait for pending hints to be delivered before reading the first partition.
@@ -105,8 +106,7 @@ pub async fn save(
     loop {
         let (backup, contents) = copy_cluster(job, previous_attempt, &progress).await?;
         let Err(conflict) = job.target.publish(&backup).await? else {
-            // Dropping temporary buckets is routine, and shouldn't raise an alert.
-            if backup.gaps.len() == backup.missing_buckets.len() {
+            if !backup.has_gaps() {
                 job.record_completion().await;
             }
             return Ok((backup, contents));
@@ -152,6 +152,7 @@ async fn copy_cluster(
     let source = Source {
         now: Time::from_system_time(job.host.now()),
         partitions,
+        cluster: snapshot.seed.cluster_id().await?.unwrap_or_default(),
         members,
         salt: job.host.random(),
     };
@@ -194,6 +195,13 @@ async fn copy_cluster(
             .with_advice("run the backup again"));
     }
     backup.gaps = settings.gaps;
+    if !snapshot.lost_partitions.is_empty() {
+        backup.gaps.push(format!(
+            "all owners had lost {}, and nobody has run `stator cluster acknowledge-loss`: objects may be missing",
+            counted(snapshot.lost_partitions.len() as u64, "partition")
+        ));
+    }
+    backup.skips_regions = skips_regions;
     backup.gaps.extend(cluster.region.iter().filter(|_| skips_regions).map(|region| {
         format!("only region {region} was read: recent writes in other regions, and to strong keys, may be missing")
     }));

@@ -85,7 +85,7 @@ pub(crate) fn inherit(mut settings: BucketSettings, changes: &BucketSettings) ->
 
 /// If `bucket` is strong, removes the properties that can't be set on it. A strong bucket with legacy objects
 /// may still report them.
-pub fn drop_inapplicable(bucket: &[u8], overrides: &mut BucketSettings) {
+pub(crate) fn drop_inapplicable(bucket: &[u8], overrides: &mut BucketSettings) {
     if BucketName::is_strong_name(bucket) {
         for name in QUORUM_FIELDS.into_iter().chain([
             "region_confirms",

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use stator_client::ClientError;
@@ -62,14 +61,14 @@ where
     }
 }
 
-/// Returns the next key of a listing, retrying transient errors with backoff.
-pub async fn next(
+/// Returns the next item of a listing, retrying transient errors with backoff.
+pub(super) async fn next<T>(
     host: &dyn Host,
-    keys: &mut BoxStream<'static, Reply<Bytes>>,
-) -> Reply<Option<Bytes>> {
+    items: &mut BoxStream<'static, Reply<T>>,
+) -> Reply<Option<T>> {
     let mut backoff = Backoff::INITIAL;
     loop {
-        match keys.next().await.transpose() {
+        match items.next().await.transpose() {
             Err(error) if backoff.should_retry(&error) => backoff.wait(host).await,
             result => return result,
         }

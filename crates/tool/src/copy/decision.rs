@@ -1,14 +1,14 @@
 //! Decides how a state of the source changes the target. A copy replaces and deletes only its own versions.
 
 use std::collections::BTreeSet;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use stator_client::types::{Document, Kind, json};
 use stator_client::{Expiry, StoredValue, human};
 
-use super::journal::{Entry, Hash, hash};
-use crate::writer::collection::{into_members, is_typed};
-use crate::writer::compare::DEFAULT_CONTENT_TYPE;
+use super::journal::{Entry, Hash};
+use crate::writer::collection::is_typed;
+use crate::writer::compare::{content_type, hash, is_subset, last_expiry, unix_millis, written_at};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Decision {
@@ -26,7 +26,7 @@ pub(super) enum Decision {
 
 /// Identifies a value, whenever it was written.
 fn content_hash(value: &StoredValue) -> Hash {
-    let content_type = value.content_type.as_deref().unwrap_or(DEFAULT_CONTENT_TYPE);
+    let content_type = content_type(value);
     let expiry = if let Expiry::At(at) = value.expiry { human::rfc3339(at) } else { String::new() };
     let mut parts = vec![&value.value[..], content_type.as_bytes(), expiry.as_bytes()];
     parts.extend(value.meta.iter().flat_map(|(name, text)| [name.as_bytes(), text.as_bytes()]));
@@ -47,25 +47,12 @@ fn state_hash(values: &[StoredValue]) -> Hash {
     values.iter().map(hash).fold(0, Hash::wrapping_add)
 }
 
-fn unix_millis(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
-}
-
 /// The time at which to judge whether a key's copy is live: when the source last wrote the key.
 ///
 /// For example, a copied session expires at 12:30. If the source renewed it at 12:20 and the target is empty at 12:40,
 /// the application may have deleted it at 12:25. A write from 12:35 is newer than any such delete.
 pub(super) fn write_time(source: &[StoredValue], now: SystemTime) -> SystemTime {
-    let parse = |value: &StoredValue| humantime::parse_rfc3339(value.written_at.as_ref()?).ok();
-    source.iter().filter_map(parse).max().map_or(now, |time| time.min(now))
-}
-
-/// See [`Entry::expires_at`].
-fn last_expiry(values: &[StoredValue]) -> u64 {
-    let expiry = |value: &StoredValue| {
-        if let Expiry::At(at) = value.expiry { unix_millis(at) } else { u64::MAX }
-    };
-    values.iter().map(expiry).max().unwrap_or(0)
+    source.iter().filter_map(written_at).max().map_or(now, |time| time.min(now))
 }
 
 impl Entry {
@@ -167,13 +154,7 @@ impl Entry {
 
 /// Whether `target` is a collection that has only some of the source's members, as after an interrupted write.
 fn is_part_of(source: &[StoredValue], target: &[StoredValue]) -> bool {
-    let members = |value: &StoredValue| {
-        is_typed(value).then(|| json::read(&value.value).ok().map(into_members)).flatten()
-    };
-    let ([whole, ..], [part]) = (source, target) else { return false };
-    members(whole).zip(members(part)).is_some_and(|(whole, part)| {
-        !part.is_empty() && part.iter().all(|(name, value)| whole.get(name) == Some(value))
-    })
+    matches!((source, target), ([whole, ..], [part]) if is_subset(part, whole))
 }
 
 /// Whether equal values may still hide different increments.

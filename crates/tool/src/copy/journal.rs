@@ -9,20 +9,12 @@ use std::io::{self, BufRead, Write};
 use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
+use crate::writer::compare::hash;
 
 /// The file is rewritten once it has this many records more than twice its keys.
 const MAX_EXTRA_RECORDS: usize = 10_000;
 
 pub(super) type Hash = u128;
-
-pub(super) fn hash(parts: &[&[u8]]) -> Hash {
-    let (mut hasher, mut bits) = (blake3::Hasher::new(), [0; 16]);
-    for part in parts {
-        hasher.update(&(part.len() as u64).to_le_bytes()).update(part);
-    }
-    hasher.finalize_xof().fill(&mut bits);
-    Hash::from_le_bytes(bits)
-}
 
 /// The copy's record of one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -157,6 +149,10 @@ impl Journal {
         });
         *record_count = entries.len();
         result.map_err(|error| io_failure(&file.name(), &error))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<&Entry> {

@@ -2,6 +2,8 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -9,26 +11,30 @@ use stator_client::human::{counted, name_list};
 use stator_client::{
     ChangeEvent, ClientError, KeysQuery, ObjectName, Outcome, Since, StoredValue, Tokens,
 };
-use stator_core::object::BucketName;
 
 use super::decision::Decision;
-use super::journal::{Entry, Hash, Header, Journal, JournalFile, hash};
+use super::journal::{Entry, Hash, Header, Journal, JournalFile};
 use super::target::{KeyChange, Target};
 use super::tokens::TokenCopy;
 use crate::bucket::Bucket;
 use crate::cluster::Attempts;
 use crate::cluster::Remote;
 use crate::failure::Failure;
-use crate::import::{Buckets, Importer, StoreError, Totals, is_denied};
+use crate::import::{Buckets, StoreError, Totals, Triage, is_denied};
 use crate::keys::format_key;
 use crate::progress::Progress;
-use crate::repairs;
-use crate::writer::collection::{PART_BYTES, is_typed};
+use crate::writer::Writer;
+use crate::writer::collection::is_one_request;
+use crate::writer::compare::hash;
+use crate::{pipeline, repairs};
 
 /// The number of keys at which a batch is applied.
 const MAX_BATCH_KEYS: usize = 1024;
 /// The total value size at which a batch is applied.
 const MAX_BATCH_BYTES: usize = 32 << 20;
+
+/// How long a batch that isn't full may wait while the feed goes on.
+const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A copy from one bucket to another.
 pub struct BucketCopy {
@@ -77,11 +83,9 @@ impl BucketCopy {
 
     /// Returns `None` if the user may not list the target.
     async fn is_target_empty(&self) -> Result<Option<bool>, ClientError> {
-        let mut keys =
-            self.client.keys(&self.target, KeysQuery { limit: Some(1), ..KeysQuery::default() });
-        match self.client.next_key(&mut keys).await {
+        match self.client.is_empty(&self.target).await {
             Err(error) if is_denied(&error) => Ok(None),
-            first => Ok(Some(first?.is_none())),
+            result => result.map(Some),
         }
     }
 }
@@ -90,7 +94,8 @@ pub(super) struct Session<'a, P> {
     copy: &'a BucketCopy,
     totals: &'a mut Totals,
     progress: &'a P,
-    writer: Target,
+    target: Target,
+    triage: Triage,
     journal: Journal,
     tokens: Option<TokenCopy>,
     drops: [u64; 2],
@@ -106,6 +111,8 @@ pub(super) struct Session<'a, P> {
     /// The keys whose last change was not applied.
     failed: BTreeSet<Hash>,
     needs_listing: bool,
+    /// Whether the journal knew keys at the start, which the source may have lost since.
+    has_earlier_run: bool,
 }
 
 impl<'a, P: Progress> Session<'a, P> {
@@ -116,6 +123,7 @@ impl<'a, P: Progress> Session<'a, P> {
     ) -> Result<Self, Failure> {
         let (client, [source, target]) = (&copy.client, copy.buckets().await?);
         let drops = [&source, &target].map(Bucket::generation);
+        let tokens = TokenCopy::start(client, [&copy.source, &copy.target], progress).await?;
         let mut journal = copy.open_journal(drops, progress).await?;
         if copy.is_target_empty().await? == Some(true) {
             // The application may have deleted the last key, or an operator may have emptied the target.
@@ -125,29 +133,17 @@ impl<'a, P: Progress> Session<'a, P> {
         } else {
             progress.note("the copy resumes from its saved position; --overwrite would compare all objects again");
         }
-        let mut store = Importer::new(client, Buckets::One);
-        store.operation = "copy";
-        // A small cluster has fewer replicas than `n`.
-        let members = client
-            .members()
-            .await?
-            .iter()
-            .filter(|member| member.is_up() || member.is_down())
-            .count() as u64;
-        let overlap =
-            (target.n().unwrap_or(0).min(members) + 1).saturating_sub(target.w().unwrap_or(0));
-        let read_quorum = (!BucketName::is_strong_name(&copy.target)
-            && overlap > target.r().unwrap_or(0))
-        .then_some(overlap as u8);
         Ok(Self {
-            writer: Target {
+            target: Target {
                 client: client.with_confirmed_reads(),
-                store,
+                writer: Writer::new(client.with_confirmed_reads(), copy.jobs),
                 bucket: copy.target.clone(),
-                read_quorum,
+                read_quorum: target.overlapping_r(client).await?,
                 overwrite: copy.overwrite,
             },
-            tokens: TokenCopy::start(client, [&copy.source, &copy.target], progress).await?,
+            triage: Triage::new("copy", Buckets::One),
+            tokens,
+            has_earlier_run: !journal.is_empty(),
             write_quorum: source.w().unwrap_or(0).max(1),
             position: journal.checkpoint.position.clone(),
             needs_listing: journal.checkpoint.needs_listing,
@@ -190,9 +186,12 @@ impl<'a, P: Progress> Session<'a, P> {
             self.copy_tombstones().await?;
         }
         if let Some(tokens) = self.tokens.as_mut().filter(|_| is_thorough) {
-            tokens.raise_above_all(&self.copy.client, self.progress).await?;
+            tokens.raise_above_all(&self.copy.client).await?;
         }
-        self.journal.mark_in_use()?;
+        // A copy that ends with writes in doubt must be run again before applications use its target.
+        if self.copy.follow || self.totals.indeterminate == 0 {
+            self.journal.mark_in_use()?;
+        }
         Ok(Ok(()))
     }
 
@@ -202,16 +201,21 @@ impl<'a, P: Progress> Session<'a, P> {
         let open = |since| client.changes(source, since);
         let mut changes = open(self.position.clone().map_or(Since::Beginning, Since::Position));
         let mut missing = Vec::new();
+        let mut flushed_at = client.instant();
         loop {
             match changes.next().await.transpose() {
                 Ok(Some(ChangeEvent::Put { key, object })) => self.push(key, object.values).await?,
                 Ok(Some(ChangeEvent::Delete { key })) => self.push(key, Vec::new()).await?,
                 Ok(Some(ChangeEvent::Position { position, unreachable, .. })) => {
-                    self.flush().await?;
-                    (self.position, missing) = (Some(position), unreachable);
-                    self.save()?;
+                    // It is saved with the next batch, which has all changes before it.
+                    self.position = Some(position);
+                    missing = unreachable;
+                    if client.elapsed(flushed_at) >= FLUSH_INTERVAL {
+                        self.flush().await?;
+                        flushed_at = client.instant();
+                    }
                 }
-                Ok(None) => return Ok(missing),
+                Ok(None) => return self.flush().await.map(|()| missing),
                 Err(ClientError::Problem(problem)) if problem.status == 410 => {
                     self.flush().await?;
                     self.progress.note(
@@ -236,18 +240,22 @@ impl<'a, P: Progress> Session<'a, P> {
 
     /// Finds the keys that were deleted from the source while the copy had no position.
     async fn check_target_keys(&mut self) -> Result<(), Failure> {
-        let mut keys = self.writer.client.keys(&self.copy.target, KeysQuery::default());
+        let copy = self.copy;
+        let mut keys =
+            pin!(copy.client.listing(self.target.client.keys(&copy.target, KeysQuery::default())));
         let (mut foreign_count, mut example) = (0, None);
         loop {
-            let key = match self.copy.client.next_key(&mut keys).await {
+            let key = match keys.try_next().await {
                 Ok(Some(key)) if self.visited.contains(&hash(&[&key])) => continue,
                 Ok(Some(key)) => key,
                 Ok(None) => break,
                 Err(error) if is_denied(&error) => {
-                    self.progress.warn(
-                        "keys from an earlier copy may stay in the target: looking for them \
-                         requires the list permission there",
-                    );
+                    if self.has_earlier_run || self.journal.checkpoint.has_earlier_copy {
+                        return Err(Failure::new(
+                            "keys from an earlier copy may stay in the target",
+                        )
+                        .with_advice("looking for them requires the list permission there"));
+                    }
                     break;
                 }
                 Err(error) => return Err(error.into()),
@@ -274,12 +282,12 @@ impl<'a, P: Progress> Session<'a, P> {
 
     async fn copy_tombstones(&mut self) -> Result<(), Failure> {
         let query = KeysQuery { include: Some("tombstone".to_owned()), ..KeysQuery::default() };
-        let mut keys = self.copy.client.keys(&self.copy.source, query);
-        while let Some(key) = self.copy.client.next_key(&mut keys).await? {
+        let BucketCopy { client, source, .. } = self.copy;
+        let mut keys = pin!(client.listing(client.keys(source, query)));
+        while let Some(key) = keys.try_next().await? {
             self.push_current(key).await?;
         }
-        self.flush().await?;
-        self.save()
+        self.flush().await
     }
 
     async fn push_current(&mut self, key: Bytes) -> Result<(), Failure> {
@@ -320,7 +328,7 @@ impl<'a, P: Progress> Session<'a, P> {
     async fn prepare_batch(&mut self) -> Result<Vec<KeyChange>, Failure> {
         let (copy, batch) = (self.copy, std::mem::take(&mut self.batch));
         let is_in_use = self.journal.checkpoint.is_in_use;
-        self.writer.store.writer.update_attempts =
+        self.target.writer.update_attempts =
             if is_in_use { Attempts::One } else { Attempts::Several };
         let read = async |(key, values): (Bytes, _)| {
             let name = ObjectName { bucket: &copy.source, key: &key };
@@ -330,7 +338,7 @@ impl<'a, P: Progress> Session<'a, P> {
                 Tokens::default()
             };
             let (object, entry) = (
-                self.writer.store.writer.adapt(&copy.target, values).await?,
+                self.target.writer.adapt(&copy.target, values).await?,
                 self.journal.get(&key).cloned(),
             );
             Ok::<_, ClientError>((
@@ -355,17 +363,22 @@ impl<'a, P: Progress> Session<'a, P> {
         self.journal.sync().map(|()| changes)
     }
 
+    /// Applies the batch, and saves the position.
     async fn flush(&mut self) -> Result<(), Failure> {
         self.check_drops().await?;
-        if self.batch.is_empty() {
-            return Ok(());
+        if !self.batch.is_empty() {
+            self.apply_batch().await?;
         }
+        self.save()
+    }
+
+    async fn apply_batch(&mut self) -> Result<(), Failure> {
         let changes = self.prepare_batch().await?;
-        let Self { copy, totals, progress, writer, journal, failed, .. } = self;
+        let Self { copy, totals, progress, target, triage, journal, failed, .. } = self;
         let journal = RefCell::new(journal);
-        let mut results = stream::iter(&changes)
-            .map(async |change| (apply(writer, &journal, change).await, change))
-            .buffer_unordered(copy.jobs);
+        let tasks = stream::iter(&changes)
+            .map(async |change| (apply(target, &journal, change).await, change));
+        let mut results = pin!(pipeline::run(tasks, copy.jobs));
         while let Some((result, change)) = results.next().await {
             totals.read += 1;
             progress.advance(1);
@@ -390,17 +403,17 @@ impl<'a, P: Progress> Session<'a, P> {
                     let Err(conflict) = count(decision, change, totals) else { continue };
                     conflict
                 }
-                Err(error) => writer.store.classify(&copy.target, error).await,
+                Err(error) => triage.classify(&copy.target, error),
             };
             totals.add_failure(&failure);
             failed.insert(hash(&[&change.key]));
             match failure {
                 StoreError::Fatal(failure) => return Err(failure),
                 _ if had_failed => {}
-                StoreError::Failed { reason, .. } | StoreError::Denied(reason) => {
-                    progress.failed(&format_key(&change.key), &reason);
-                }
-                StoreError::BucketFull => {}
+                other => other
+                    .reason()
+                    .into_iter()
+                    .for_each(|reason| progress.failed(&format_key(&change.key), reason)),
             }
         }
         Ok(())
@@ -410,12 +423,12 @@ impl<'a, P: Progress> Session<'a, P> {
 /// Applies one change, and notes in the journal whether its write may have happened. The outer error is the
 /// journal's.
 async fn apply(
-    writer: &Target,
+    target: &Target,
     journal: &RefCell<&mut Journal>,
     change: &KeyChange,
 ) -> Result<Result<(Decision, Option<Entry>), ClientError>, Failure> {
     let (key, values) = (&change.key, &change.object.values);
-    let plan = match writer.plan(change).await {
+    let mut plan = match target.plan(change).await {
         Ok(plan) => plan,
         Err(error) => return Ok(Err(error)),
     };
@@ -424,11 +437,10 @@ async fn apply(
         if let Some(intent) = intent.clone() {
             journal.borrow_mut().set_now(key, intent.with_write_sent(values, change.is_in_use))?;
         }
-        match writer.execute(change, &plan).await {
+        match target.execute(change, &mut plan).await {
             Ok(true) => {}
             Ok(false) => return Ok(Ok((Decision::Conflict, change.entry.clone()))),
             Err(error) => {
-                // Siblings and collections take several requests, so a refusal may follow a success.
                 if error.outcome() == Outcome::Refused && is_one_request(values) {
                     journal.borrow_mut().set(key, intent)?;
                 }
@@ -436,12 +448,7 @@ async fn apply(
             }
         }
     }
-    Ok(writer.finish(change, plan).await)
-}
-
-fn is_one_request(values: &[StoredValue]) -> bool {
-    values.len() <= 1
-        && values.iter().all(|value| !is_typed(value) || value.value.len() <= PART_BYTES)
+    Ok(target.finish(change, plan).await)
 }
 
 /// Counts a key's outcome, unless it is a conflict.

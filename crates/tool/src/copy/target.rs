@@ -5,16 +5,16 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use stator_client::types::Update;
 use stator_client::{
-    ClientError, Conditions, Decided, Expiry, ObjectName, StoredObject, StoredValue,
+    ClientError, Conditions, Context, Expiry, ObjectName, StoredObject, StoredValue,
 };
 use stator_core::object::BucketName;
 
 use super::decision::{Decision, decide, write_time};
 use super::journal::Entry;
 use crate::cluster::Remote;
-use crate::import::Importer;
 use crate::writer::collection::{differences, into_members, of_same_kind};
-use crate::writer::{Marking, NewValues};
+use crate::writer::compare::strong_version;
+use crate::writer::{Conditional, Marking, NewValues, Writer};
 
 /// A collection that expires sooner than this is replaced, instead of updated member by member.
 const MIN_REMAINING_LIFETIME: Duration = Duration::from_mins(1);
@@ -39,7 +39,7 @@ impl KeyChange {
 
 pub(super) struct Target {
     pub(super) client: Remote,
-    pub(super) store: Importer,
+    pub(super) writer: Writer,
     pub(super) bucket: Bytes,
     /// Set if the target's own `r` could miss the copy's last write.
     pub(super) read_quorum: Option<u8>,
@@ -51,6 +51,8 @@ pub(super) struct Plan {
     decision: Decision,
     existing: StoredObject,
     needs_fence: bool,
+    /// Covers the value that was written.
+    context: Option<Context>,
 }
 
 impl Plan {
@@ -66,29 +68,18 @@ impl Plan {
 impl Target {
     pub(super) async fn plan(&self, change: &KeyChange) -> Result<Plan, ClientError> {
         let name = ObjectName { bucket: &self.bucket, key: &change.key };
-        let existing = self.read(name).await?;
+        let existing = self.writer.read(name, self.read_quorum, &change.object.values).await?;
         let (entry, values) = (change.entry.as_ref(), &change.object.values);
         let decision =
             decide(entry, values, &existing.values, self.overwrite, change.time(self.client.now()));
         let needs_fence = change.fence > 0
-            && self.client.retry(|| self.client.tokens(name)).await?.fence < change.fence;
+            && self.writer.request(|| self.client.tokens(name)).await?.fence < change.fence;
         let decision = if needs_fence && decision == Decision::Keep {
             Decision::FenceBlocked
         } else {
             decision
         };
-        Ok(Plan { decision, existing, needs_fence })
-    }
-
-    /// Returns `false` if the key is strong, and has changed since the plan.
-    pub(super) async fn execute(
-        &self,
-        change: &KeyChange,
-        plan: &Plan,
-    ) -> Result<bool, ClientError> {
-        let name = ObjectName { bucket: &self.bucket, key: &change.key };
-        self.write(name, &change.object, &plan.existing, plan.needs_fence.then_some(change.fence))
-            .await
+        Ok(Plan { decision, existing, needs_fence, context: None })
     }
 
     /// Returns the decision of an executed plan, and the key's new entry.
@@ -106,20 +97,18 @@ impl Target {
         let (name, values) =
             (ObjectName { bucket: &self.bucket, key: &change.key }, &change.object.values);
         let stored = if plan.writes() && !values.is_empty() {
-            self.read(name).await?
+            self.writer
+                .read_back(name, self.read_quorum, &change.object, plan.context.as_ref())
+                .await?
         } else {
-            plan.existing
+            plan.existing.values
         };
         // A deleted key keeps an entry: its delete may come again, after the application has reused the key.
         let now = self.client.now();
-        let entry = Entry::new(values, &stored.values).with_past_expiry(change.entry.as_ref(), now);
+        let entry = Entry::new(values, &stored).with_past_expiry(change.entry.as_ref(), now);
         // The application may have deleted a collection between two of the copy's requests, leaving only the later members.
         let is_damaged = change.is_in_use && entry.is_incomplete(values, now);
         Ok((if is_damaged { Decision::Conflict } else { plan.decision }, Some(entry)))
-    }
-
-    async fn read(&self, name: ObjectName<'_>) -> Result<StoredObject, ClientError> {
-        self.store.writer.read(name, self.read_quorum).await
     }
 
     /// The changed members, if both values are collections of one kind. A replacement would empty the collection
@@ -134,34 +123,32 @@ impl Target {
         Some(differences(container, old, &into_members(new)))
     }
 
-    /// Replaces `existing`. Returns `false` if the key is strong, and has changed since.
-    async fn write(
+    /// Replaces what the plan has found. Returns `false` if the key is strong, and has changed since.
+    pub(super) async fn execute(
         &self,
-        name: ObjectName<'_>,
-        object: &NewValues,
-        existing: &StoredObject,
-        fence: Option<u64>,
+        change: &KeyChange,
+        plan: &mut Plan,
     ) -> Result<bool, ClientError> {
-        let writer = &self.store.writer;
+        let writer = &self.writer;
+        let name = ObjectName { bucket: &self.bucket, key: &change.key };
+        let object = &change.object;
+        let existing = &plan.existing;
         let context = existing.context.as_ref();
         if BucketName::is_strong_name(name.bucket) {
-            let version = existing.etag.as_ref().and_then(|tag| tag.trim_matches('"').parse().ok());
-            let conditions = Conditions { version: Some(version.unwrap_or(0)), fence };
-            let decided = self
-                .client
-                .retry(|| self.client.write_if(name, object.values.first(), conditions))
-                .await?;
-            return Ok(matches!(decided, Decided::Done { .. }));
+            let fence = plan.needs_fence.then_some(change.fence);
+            let conditions = Conditions { version: Some(strong_version(existing)), fence };
+            return Ok(writer.write_if(name, object.values.first(), conditions).await?
+                == Conditional::Done);
         }
         if object.values.is_empty() {
-            self.client.retry(|| self.client.delete(name, context)).await?;
+            writer.request(|| self.client.delete(name, context)).await?;
         } else if let Some(updates) = self.member_updates(&object.values, &existing.values) {
             writer.update(name, &updates).await?;
             if object.values[0].expiry != existing.values[0].expiry {
                 writer.expire(name, object.values[0].expiry).await?;
             }
         } else {
-            writer.replace(name, &object.values, context, Marking::Unmarked).await?;
+            plan.context = writer.replace(name, &object.values, context, Marking::Unmarked).await?;
         }
         Ok(true)
     }

@@ -10,9 +10,9 @@ use stator_client::{BucketSettings, ClientError, ClusterOverview, RegionDocument
 use stator_core::lifecycle::Databases;
 use stator_core::object::BucketName;
 
-use super::{Restore, Selector, bucket_names, selected_prefixes};
+use super::{Restore, Selector, bucket_names, generations, is_own, selected_prefixes};
 use crate::backup::format::Backup;
-use crate::bucket::{Bucket, RestorePlan, SavedBucket, redis_database, settings};
+use crate::bucket::{Bucket, Differences, Reach, RestorePlan, SavedBucket, redis_database};
 use crate::cluster::Remote;
 use crate::cluster::is_unauthorized;
 use crate::failure::Failure;
@@ -20,15 +20,7 @@ use crate::keys::{format_key, from_percent};
 use crate::survey::is_away;
 use crate::versions;
 
-/// How the cluster will differ from the backed-up one.
-#[derive(Default)]
-pub struct Differences {
-    pub warnings: Vec<String>,
-    /// Differences that hide data from applications, and so fail the restore.
-    pub errors: Vec<String>,
-}
-
-/// Finds the Redis databases that were made strong since the backup, and maps their old bucket names to the
+/// Finds the Redis databases that are strong here but weren't in the backup, and maps their old bucket names to the
 /// current ones.
 pub async fn strong_replacements(
     client: &Remote,
@@ -36,6 +28,10 @@ pub async fn strong_replacements(
     selectors: &[Selector],
 ) -> Result<BTreeMap<Bytes, Bytes>, Failure> {
     let mut renamed = BTreeMap::new();
+    let strong_databases = match client.retry(|| client.strong_databases()).await {
+        Err(error) if is_unauthorized(&error) => None,
+        list => list?,
+    };
     for name in bucket_names(backup) {
         let Some(database) = redis_database(&name) else { continue };
         let is_selected = !selected_prefixes(selectors, &name).is_empty();
@@ -48,7 +44,11 @@ pub async fn strong_replacements(
             Err(error) if is_unauthorized(&error) && !is_selected => continue,
             current => current?,
         };
-        renamed.extend(current.replacement().map(|strong| (name, strong.to_owned().into())));
+        if current.replacement().is_some()
+            || strong_databases.iter().flatten().any(|&number| number == database)
+        {
+            renamed.insert(name, strong.as_bytes().clone());
+        }
     }
     Ok(renamed)
 }
@@ -75,12 +75,14 @@ pub async fn prepare(
     let regions =
         overview.as_ref().map_or(u64::MAX, |overview| overview.regions.len().max(1) as u64);
     for region in overview.iter().flat_map(regions_away) {
-        differences.warnings.push(format!(
+        differences.errors.push(format!(
             "region {} can't be reached, so the restore doesn't see its latest writes: it may replace some, and \
              its deletes may undo the restore. Unless that region is lost for good, restore once it is back",
             region.name
         ));
     }
+    let is_own = is_own(client, backup).await?;
+    let generations = generations(backup);
     let mut has_strong = false;
     for text in backup.buckets.iter().filter(|text| !text.is_empty()) {
         let saved: SavedBucket = serde_json::from_str(text)
@@ -96,37 +98,36 @@ pub async fn prepare(
         {
             selector.has_matched.store(true, Ordering::Relaxed);
         }
-        let name = restore.target_bucket(&name);
-        has_strong |= BucketName::is_strong_name(name);
-        let current = Bucket::fetch(client, name).await?;
-        let resets = restore.deletes && prefixes.contains(&Bytes::new());
-        let plan = RestorePlan { name, current: &current, defaults: &defaults, regions, resets };
-        let settings = plan.settings(saved.settings, &mut differences.warnings);
-        if settings.is_empty() {
-            if !current.exists() && restore.dry_run.is_none() {
-                differences.warnings.extend(create_with_defaults(client, name).await);
-            }
-            continue;
-        }
-        let description = format!("{} to {}", format_key(name), settings::arguments(&settings));
+        let target = restore.target_bucket(&name);
+        has_strong |= BucketName::is_strong_name(target);
+        let current = Bucket::fetch(client, target).await?;
+        let generation = generations.get(&name).copied().unwrap_or(0);
+        let reach = if restore.deletes && prefixes.contains(&Bytes::new()) {
+            Reach::All
+        } else if is_own && *target == name && current.generation() == generation {
+            Reach::Nothing
+        } else {
+            Reach::Unset
+        };
+        let plan =
+            RestorePlan { name: target, current: &current, defaults: &defaults, regions, reach };
+        let settings = plan.settings(saved.settings, &mut differences);
         if restore.dry_run.is_some() {
-            differences
-                .warnings
-                .extend(current.exists().then(|| format!("the restore would set {description}")));
-        } else if let Err(error) = client.retry(|| client.set_bucket(name, &settings)).await {
-            let message = format!("can't set {description}: {error}");
-            if !current.exists() {
-                // The first write would create the bucket with the default properties.
-                return Err(Failure::new(message)
-                    .with_advice("create the bucket with `stator bucket set`, and restore again"));
+            if current.exists() && !settings.is_empty() {
+                differences
+                    .warnings
+                    .push(format!("the restore would set {}", plan.describe(&settings)));
             }
-            differences.warnings.push(message);
+        } else if !settings.is_empty() {
+            plan.apply(client, &settings, &mut differences).await?;
+        } else if !current.exists() {
+            differences.errors.extend(create_with_defaults(client, target).await);
         }
     }
     restore_databases(restore, backup, selectors, &mut differences).await?;
     if has_strong && restore.dry_run.is_none() {
         let max_version = backup.contents().unwrap_or_default().max_version();
-        differences.warnings.extend(versions::raise_with_margin(client, max_version).await?);
+        differences.errors.extend(versions::raise_with_margin(client, max_version).await?);
     }
     Ok(differences)
 }
@@ -135,7 +136,7 @@ fn regions_away(overview: &ClusterOverview) -> impl Iterator<Item = &RegionDocum
     overview.regions.iter().filter(|region| is_away(region, &overview.cluster.members))
 }
 
-/// Creates a bucket that may have no objects. Returns a warning if that fails.
+/// Creates a bucket that may have no objects. Returns the reason if that fails.
 async fn create_with_defaults(client: &Remote, name: &[u8]) -> Option<String> {
     let settings = BucketSettings::new();
     match client.retry(|| client.set_bucket(name, &settings)).await {
@@ -178,18 +179,8 @@ async fn restore_databases(
             differences.warnings.push(format!("this backup doesn't record whether Redis database {database} was strong. If it was, run {command}; until then, its keys are only in database {}", database + Databases::COUNT));
             continue;
         }
-        // A conversion drops the old bucket, with its properties.
-        let reason = if Bucket::fetch(client, &plain).await?.exists() {
-            format!("redis.{database} exists here")
-        } else if restore.dry_run.is_none()
-            && let Err(error) = client.retry(|| client.make_strong(database)).await
-        {
-            error.to_string()
-        } else {
-            continue;
-        };
-        let list = if has_keys { &mut differences.errors } else { &mut differences.warnings };
-        list.push(format!("Redis database {database} was not made strong, so it doesn't show the restored keys ({reason}): once it is empty, run {command}"));
+        crate::bucket::convert_database(client, database, restore.dry_run.is_some(), differences)
+            .await?;
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ use crate::cluster::{Horizon, Remote};
 use crate::survey::query_reports;
 
 /// Covers a request's timeout and the skew of clocks. A tombstone stays for at least 30 seconds.
-const MARGIN: Duration = Duration::from_secs(10);
+pub(super) const MARGIN: Duration = Duration::from_secs(10);
 
 pub(super) async fn find(cluster: &Remote, backup: &Backup) -> Horizon {
     let now = cluster.now().duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -3,33 +3,23 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt};
 use stator_client::{KeysQuery, ObjectName};
 
 use super::{Action, Restore, Selector, Totals, bucket_names, selected_prefixes, stopped_error};
 use crate::backup::format::Backup;
 use crate::failure::Failure;
 use crate::keys::format_key;
+use crate::writer::compare::hash;
 
 /// Hashes of the keys that have a value in a backup.
 #[derive(Default)]
-pub(super) struct BackupKeys(BTreeSet<[u8; 16]>);
+pub(super) struct BackupKeys(BTreeSet<u128>);
 
 impl BackupKeys {
     pub(super) fn insert(&mut self, bucket: &[u8], key: &[u8]) {
-        self.0.insert(hash(bucket, key));
+        self.0.insert(hash(&[bucket, key]));
     }
-}
-
-fn hash(bucket: &[u8], key: &[u8]) -> [u8; 16] {
-    let mut hash = [0; 16];
-    blake3::Hasher::new()
-        .update(&bucket.len().to_le_bytes())
-        .update(bucket)
-        .update(key)
-        .finalize_xof()
-        .fill(&mut hash);
-    hash
 }
 
 /// Fails unless the user may list every key that the restore may have to delete.
@@ -72,23 +62,20 @@ pub(super) async fn delete_newer(
         let bucket = restore.target_bucket(&source);
         let is_newer = |key: &Bytes| {
             prefixes.iter().any(|prefix| key.starts_with(prefix))
-                && !backup_keys.contains(&hash(bucket, key))
+                && !backup_keys.contains(&hash(&[bucket, key]))
         };
-        let listing =
-            stream::try_unfold(cluster.keys(bucket, KeysQuery::default()), async |mut keys| {
-                Ok(cluster.next_key(&mut keys).await?.map(|key| (key, keys)))
-            });
+        let listing = cluster.listing(cluster.keys(bucket, KeysQuery::default()));
         let delete = async |key: Bytes| {
             let name = ObjectName { bucket, key: &key };
             if restore.report_if_dry_run(Action::Delete, name) {
                 return Ok(());
             }
-            cluster.retry(|| cluster.delete(name, None)).await
+            restore.writer.request(|| cluster.delete(name, None)).await
         };
         let deletes = listing
             .try_filter(|key| std::future::ready(is_newer(key)))
             .map_ok(delete)
-            .try_buffer_unordered(restore.jobs);
+            .try_buffer_unordered(restore.writer.jobs);
         let mut deletes = std::pin::pin!(deletes);
         while let Some(result) = deletes.next().await {
             result.map_err(|error| stopped_error(totals, &error))?;

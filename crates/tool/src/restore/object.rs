@@ -8,27 +8,33 @@ use stator_client::{Expiry, StoredValue};
 use stator_core::object::{Content, ObjectKey, ObjectState, Value};
 use stator_core::time::WallTime;
 use stator_core::types::{Head, member_value};
+use stator_core::version::VersionVector;
 
 pub(super) struct Object {
     /// The unexpired values, oldest first. A set or map includes all its members.
     pub(super) values: Vec<StoredValue>,
     /// Whether the object had no value at the time of the backup.
     pub(super) is_deleted: bool,
+    /// The versions of its own row, without those of members.
+    pub(super) vector: VersionVector,
+    /// The time of the newest value.
+    pub(super) written_at: WallTime,
 }
 
 impl Object {
     /// Decodes a state, and its member rows if it is a set or map.
     pub(super) fn decode(
         state: &Bytes,
-        rows: Vec<(ObjectKey, Bytes)>,
+        rows: &[(ObjectKey, Bytes)],
         now: SystemTime,
     ) -> Result<Self, String> {
         let state = ObjectState::decode(state).map_err(|error| error.to_string())?;
+        let vector = state.vector().clone();
         let head = Head::from_state(&state);
         let container = head.value.as_ref().and_then(|value| value.kind().container());
         let mut document = head.value.clone();
         for (key, row) in rows {
-            let row = ObjectState::decode(&row).map_err(|error| error.to_string())?;
+            let row = ObjectState::decode(row).map_err(|error| error.to_string())?;
             let name = key.member().filter(|(kind, _)| Some(*kind) == container);
             let Some(((_, name), value)) = name.zip(member_value(&row, head.floor)) else {
                 continue;
@@ -44,12 +50,14 @@ impl Object {
         let mut siblings = state.visible(WallTime::default()).siblings().to_vec();
         siblings.sort_by_key(|sibling| (sibling.stamp, sibling.dot));
         let (mut values, mut is_deleted) = (Vec::new(), true);
+        let mut written_at = WallTime::default();
         for sibling in siblings {
             let Content::Value(value) = &sibling.content else { continue };
             is_deleted = false;
+            written_at = sibling.stamp.wall();
             values.extend(stored_value(value, now)?);
         }
-        Ok(Self { values, is_deleted })
+        Ok(Self { values, is_deleted, vector, written_at })
     }
 }
 

@@ -14,6 +14,18 @@ pub(crate) fn is_typed(value: &StoredValue) -> bool {
     value.content_type.as_deref() == Some(json::MEDIA_TYPE)
 }
 
+/// Whether an unmarked object is written at once. Otherwise a refusal may follow a success.
+pub(crate) fn is_one_request(values: &[StoredValue]) -> bool {
+    values.len() <= 1
+        && values.iter().all(|value| !is_typed(value) || value.value.len() <= PART_BYTES)
+}
+
+/// Whether a value is a set or a map.
+pub(crate) fn is_collection(value: &StoredValue) -> bool {
+    is_typed(value)
+        && json::read(&value.value).is_ok_and(|document| document.kind().container().is_some())
+}
+
 pub(crate) fn split_into_parts<'a>(
     container: Container,
     members: impl Iterator<Item = (&'a Bytes, &'a Document)>,

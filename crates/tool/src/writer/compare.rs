@@ -1,8 +1,12 @@
-//! Checks whether a value is already stored, so that an import or restore can skip it.
+//! Compares values and their versions, so that a command can tell what is already stored, and by whom.
 
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use stator_client::{Expiry, StoredValue};
+use stator_client::types::json;
+use stator_client::{Context, Expiry, StoredObject, StoredValue};
+use stator_core::object::context;
+
+use super::collection::{into_members, is_typed};
 
 /// The content type that servers report for a value without one.
 pub const DEFAULT_CONTENT_TYPE: &str = "application/octet-stream";
@@ -11,32 +15,82 @@ pub const DEFAULT_CONTENT_TYPE: &str = "application/octet-stream";
 /// TTL.
 const EXPIRY_TOLERANCE: Duration = Duration::from_secs(5);
 
+pub(crate) fn content_type(value: &StoredValue) -> &str {
+    value.content_type.as_deref().filter(|kind| !kind.is_empty()).unwrap_or(DEFAULT_CONTENT_TYPE)
+}
+
 /// Whether `stored` is equivalent to `incoming`. `has_ttl` is true if the bucket has a default TTL.
 pub(crate) fn is_same(stored: &StoredValue, incoming: &StoredValue, has_ttl: bool) -> bool {
-    fn content_type(value: &StoredValue) -> &str {
-        value.content_type.as_deref().unwrap_or(DEFAULT_CONTENT_TYPE)
-    }
-    let is_close = |a: SystemTime, b: SystemTime| {
-        a.duration_since(b).unwrap_or_else(|error| error.duration()) <= EXPIRY_TOLERANCE
-    };
-    let same_expiry = match (stored.expiry, incoming.expiry) {
-        (Expiry::At(stored), Expiry::At(incoming)) => is_close(stored, incoming),
-        (Expiry::At(at), Expiry::After(ttl)) => {
-            let written_at = stored.written_at.as_deref();
-            let written_at =
-                written_at.and_then(|written_at| humantime::parse_rfc3339(written_at).ok());
-            written_at
-                .and_then(|written_at| written_at.checked_add(ttl))
-                .is_some_and(|end| is_close(at, end))
-        }
-        (Expiry::At(_), Expiry::OfBucket) => has_ttl,
-        (Expiry::Never, Expiry::OfBucket | Expiry::Never) => true,
-        _ => false,
-    };
-    same_expiry
+    has_same_expiry(stored, incoming, has_ttl)
         && stored.value == incoming.value
         && content_type(stored) == content_type(incoming)
         && stored.meta == incoming.meta
+}
+
+pub(crate) fn has_same_expiry(stored: &StoredValue, incoming: &StoredValue, has_ttl: bool) -> bool {
+    let is_close = |a: SystemTime, b: SystemTime| {
+        a.duration_since(b).unwrap_or_else(|error| error.duration()) <= EXPIRY_TOLERANCE
+    };
+    match (stored.expiry, incoming.expiry) {
+        (Expiry::At(stored), Expiry::At(incoming)) => is_close(stored, incoming),
+        (Expiry::At(at), Expiry::After(ttl)) => written_at(stored)
+            .and_then(|written_at| written_at.checked_add(ttl))
+            .is_some_and(|end| is_close(at, end)),
+        (Expiry::At(_), Expiry::OfBucket) => has_ttl,
+        (Expiry::Never, Expiry::OfBucket | Expiry::Never) => true,
+        _ => false,
+    }
+}
+
+pub(crate) fn written_at(value: &StoredValue) -> Option<SystemTime> {
+    humantime::parse_rfc3339(value.written_at.as_ref()?).ok()
+}
+
+pub(crate) fn unix_millis(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
+}
+
+/// When the last of these values expires, in milliseconds since 1970; 0 if there is none.
+pub(crate) fn last_expiry(values: &[StoredValue]) -> u64 {
+    let expiry = |value: &StoredValue| {
+        if let Expiry::At(at) = value.expiry { unix_millis(at) } else { u64::MAX }
+    };
+    values.iter().map(expiry).max().unwrap_or(0)
+}
+
+/// Whether `part` is a collection with only members of `whole`, as after an interrupted write.
+pub(crate) fn is_subset(part: &StoredValue, whole: &StoredValue) -> bool {
+    let members = |value: &StoredValue| {
+        is_typed(value).then(|| json::read(&value.value).ok().map(into_members)).flatten()
+    };
+    members(whole).zip(members(part)).is_some_and(|(whole, part)| {
+        !part.is_empty() && part.iter().all(|(name, value)| whole.get(name) == Some(value))
+    })
+}
+
+/// Whether `whole` has all the values and members of `part`.
+pub(crate) fn contains(whole: &[StoredValue], part: &[StoredValue]) -> bool {
+    part.iter()
+        .all(|part| whole.iter().any(|whole| whole.value == part.value || is_subset(part, whole)))
+}
+
+/// A strong key's version, or 0 if it has no value.
+pub fn strong_version(object: &StoredObject) -> u64 {
+    object.etag.as_ref().and_then(|tag| tag.trim_matches('"').parse().ok()).unwrap_or(0)
+}
+
+/// The versions that a node's context covers.
+pub(crate) fn parse_context(Context(text): &Context) -> Option<context::Context> {
+    stator_db::context::decode(text.as_bytes())?.parse_unverified()
+}
+
+/// Hashes a list of byte strings.
+pub(crate) fn hash(parts: &[&[u8]]) -> u128 {
+    let mut hasher = blake3::Hasher::new();
+    for part in parts {
+        hasher.update(&(part.len() as u64).to_le_bytes()).update(part);
+    }
+    u128::from_le_bytes(*hasher.finalize().as_bytes().first_chunk().expect("it has 32 bytes"))
 }
 
 #[cfg(test)]

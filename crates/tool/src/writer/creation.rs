@@ -30,10 +30,11 @@ pub(crate) async fn create(
 ) -> Reply<Creation> {
     let result = match values.first().and_then(|first| members_of(name.bucket, first)) {
         Some((container, members)) => {
-            create_collection(writer, name, values, context, in_parts(container, &members)).await
+            let parts = in_parts(container, &members);
+            Box::pin(create_collection(writer, name, values, context, parts)).await
         }
         None => {
-            writer.replace(name, values, context, Marking::Marked).await.map(|()| Creation::Done)
+            writer.replace(name, values, context, Marking::Marked).await.map(|_| Creation::Done)
         }
     };
     match result {
@@ -66,9 +67,9 @@ async fn create_collection(
     let expiry = if is_marked { provisional_expiry(first) } else { Expiry::Never };
     let cluster = writer.cluster();
     for update in parts.into_iter().map(Update::with_members_of) {
-        cluster.retry(|| cluster.update_or_create(name, &update, expiry)).await?;
+        writer.request(|| cluster.update_or_create(name, &update, expiry)).await?;
     }
-    if !is_one_command && is_torn(writer, name, &first_names).await? {
+    if !is_one_command && is_torn(writer, name, values, &first_names).await? {
         return Ok(Creation::Torn);
     }
     writer.put_all(name, siblings, context).await?;
@@ -79,8 +80,13 @@ async fn create_collection(
 }
 
 /// Whether a collection exists without most members of its first command. A replacement may have a few of them.
-async fn is_torn(writer: &Writer, name: ObjectName<'_>, first_names: &[Bytes]) -> Reply<bool> {
-    let values = writer.read(name, None).await?.values;
+async fn is_torn(
+    writer: &Writer,
+    name: ObjectName<'_>,
+    saved: &[StoredValue],
+    first_names: &[Bytes],
+) -> Reply<bool> {
+    let values = writer.read(name, None, saved).await?.values;
     let mut collections = values.iter().filter_map(|value| members_of(name.bucket, value));
     Ok(collections.any(|(_, members)| {
         let (found, missing): (Vec<_>, Vec<_>) = first_names

@@ -35,9 +35,10 @@ impl From<&PutRequest> for PutRequestMessage {
                 _ => None,
             },
             yields_since: match request.precedence {
-                Precedence::Yielding(stamp) => Some(stamp.to_bits()),
+                Precedence::Yielding(stamp) | Precedence::Exclusive(stamp) => Some(stamp.to_bits()),
                 _ => None,
             },
+            is_exclusive: matches!(request.precedence, Precedence::Exclusive(_)),
         }
     }
 }
@@ -56,6 +57,9 @@ impl TryFrom<PutRequestMessage> for PutRequest {
             quorum: required("put_request.quorum", message.quorum)?.try_into()?,
             precedence: match (message.max_stamp, message.yields_since) {
                 (Some(bits), _) => Precedence::AtMost(Stamp::from_bits(bits)),
+                (None, Some(bits)) if message.is_exclusive => {
+                    Precedence::Exclusive(Stamp::from_bits(bits))
+                }
                 (None, Some(bits)) => Precedence::Yielding(Stamp::from_bits(bits)),
                 (None, None) if message.is_above_seen => Precedence::AboveSeen,
                 (None, None) => Precedence::Newest,

@@ -14,6 +14,27 @@ use crate::import::text::{BYTE_ORDER_MARK, Scanner, is_line_end};
 const MAX_ROW_BYTES: usize = 64 << 20;
 const MAX_COLUMNS: usize = 100_000;
 
+/// How a file writes a quote within a cell.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Quoting {
+    /// As `""`, as spreadsheets do.
+    Doubled,
+    /// Also after this character, as Cassandra's tools do.
+    Escaped(u8),
+    /// Quotes are text, as in the registered TSV format.
+    None,
+}
+
+/// How a row ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::import) enum Ending {
+    Line,
+    /// With `\"`, which may be an escaped quote within a cell that goes on.
+    Backslash,
+    /// With the file, and without a line end.
+    File,
+}
+
 /// A row with at least one non-empty cell.
 pub(in crate::import) struct Row {
     /// The line on which the row starts.
@@ -21,6 +42,7 @@ pub(in crate::import) struct Row {
     pub(in crate::import) cells: ByteRecord,
     /// A syntax error that makes the cells unreliable.
     pub(in crate::import) fault: Option<String>,
+    pub(in crate::import) ending: Ending,
 }
 
 impl Row {
@@ -48,11 +70,11 @@ impl Row {
 pub(in crate::import) struct Rows<R>(csv::Reader<Filter<R>>);
 
 impl<R: Read> Rows<R> {
-    pub(in crate::import) fn new(input: R, separator: u8) -> Self {
+    pub(in crate::import) fn new(input: R, separator: u8, quoting: Quoting) -> Self {
         let filter = Filter {
             scanner: Scanner::new(input),
             separator,
-            has_quoting: true,
+            quoting,
             unread: VecDeque::new(),
             rows: VecDeque::new(),
             has_trimmed: false,
@@ -62,17 +84,13 @@ impl<R: Read> Rows<R> {
         Self(builder.terminator(Terminator::Any(b'\n')).from_reader(filter))
     }
 
-    /// Reads quotes as text, as in the registered TSV format.
-    pub(in crate::import) fn disable_quoting(&mut self) {
-        self.0.get_mut().has_quoting = false;
-    }
-
     pub(in crate::import) fn next(&mut self) -> csv::Result<Option<Row>> {
         let mut cells = ByteRecord::new();
         while self.0.read_byte_record(&mut cells)? {
-            let (line, fault) = self.0.get_mut().rows.pop_front().expect("one for each row");
+            let (line, fault, ending) =
+                self.0.get_mut().rows.pop_front().expect("one for each row");
             if !cells.as_slice().is_empty() || fault.is_some() {
-                return Ok(Some(Row { line, cells, fault }));
+                return Ok(Some(Row { line, cells, fault, ending }));
             }
         }
         Ok(None)
@@ -87,10 +105,10 @@ impl<R: Read> Rows<R> {
 struct Filter<R> {
     scanner: Scanner<R>,
     separator: u8,
-    has_quoting: bool,
+    quoting: Quoting,
     unread: VecDeque<u8>,
-    /// The line number and error of each row passed to the `csv` reader.
-    rows: VecDeque<(u64, Option<String>)>,
+    /// The line number, error and ending of each row passed to the `csv` reader.
+    rows: VecDeque<(u64, Option<String>, Ending)>,
     has_trimmed: bool,
 }
 
@@ -113,17 +131,34 @@ impl<R: Read> Filter<R> {
         let line = self.scanner.line;
         let (mut row, mut state, mut columns) = (Vec::new(), State::BeforeCell, 1);
         let (mut fault, mut has_trimmed) = (None, false);
+        let mut ending = Ending::Line;
         loop {
-            let Some(byte) = self.scanner.next()?.or((state != State::Quoted).then_some(b'\n'))
-            else {
-                fault =
-                    Some("a quote is never closed, so the rest of the file is not read".to_owned());
+            let next = self.scanner.next()?;
+            if next.is_none() {
+                ending = Ending::File;
+            }
+            let Some(byte) = next.or((state != State::Quoted).then_some(b'\n')) else {
+                fault = Some(format!(
+                    "a quote is never closed, so the rest of the file is not read{}",
+                    self.escape_advice()
+                ));
                 row.push(b'"');
                 break;
             };
+            if let Some(escaped) = self.unescape(byte, state)? {
+                // The `csv` crate knows only doubled quotes, and those only in a quoted cell.
+                if state == State::BeforeCell {
+                    state = if escaped == b'"' { State::Literal } else { State::Unquoted };
+                    row.extend((state == State::Literal).then_some(b'"'));
+                }
+                row.extend((escaped == b'"' && state != State::Unquoted).then_some(b'"'));
+                row.push(escaped);
+                Self::check_size(&row, columns, line)?;
+                continue;
+            }
             state = match (state, byte) {
                 // The `csv` crate gets such a cell in quotes, with its own quotes doubled.
-                (State::BeforeCell, b'"') if !self.has_quoting => {
+                (State::BeforeCell, b'"') if self.quoting == Quoting::None => {
                     row.extend(b"\"\"");
                     State::Literal
                 }
@@ -139,6 +174,12 @@ impl<R: Read> Filter<R> {
                     }
                     row.extend((state == State::Literal).then_some(b'"'));
                     if is_line_end(byte) {
+                        if state == State::AfterQuote
+                            && self.quoting == Quoting::Doubled
+                            && row.ends_with(b"\\\"")
+                        {
+                            ending = Ending::Backslash;
+                        }
                         break;
                     }
                     columns += 1;
@@ -151,7 +192,9 @@ impl<R: Read> Filter<R> {
                 }
                 (State::BeforeCell | State::Unquoted | State::Literal, _) => State::Unquoted,
                 (State::AfterQuote | State::AfterCell, _) => {
-                    fault.get_or_insert_with(|| stray_quote(self.scanner.line));
+                    fault.get_or_insert_with(|| {
+                        stray_quote(self.scanner.line) + self.escape_advice()
+                    });
                     // Prevents the `csv` crate from parsing two quotes as an escaped one.
                     row.push(b'x');
                     State::Unquoted
@@ -162,20 +205,46 @@ impl<R: Read> Filter<R> {
             if row == BYTE_ORDER_MARK {
                 (row, state) = (Vec::new(), State::BeforeCell);
             }
-            if row.len() > MAX_ROW_BYTES || columns > MAX_COLUMNS {
-                return Err(io::Error::other(format!(
-                    "the row on line {line} has more than 64 MiB or {MAX_COLUMNS} columns: check its \
-                     quotes and line ends"
-                )));
-            }
+            Self::check_size(&row, columns, line)?;
         }
         if !row.is_empty() {
             row.push(b'\n');
             self.unread = row.into();
             self.has_trimmed |= has_trimmed && fault.is_none();
-            self.rows.push_back((line, fault));
+            self.rows.push_back((line, fault, ending));
         }
         Ok(())
+    }
+
+    /// If `byte` escapes the next one, consumes and returns that.
+    fn unescape(&mut self, byte: u8, state: State) -> io::Result<Option<u8>> {
+        if self.quoting != Quoting::Escaped(byte)
+            || matches!(state, State::AfterQuote | State::AfterCell)
+        {
+            return Ok(None);
+        }
+        match self.scanner.peek()? {
+            Some(next) if next == b'"' || next == byte => self.scanner.next(),
+            _ => Ok(None),
+        }
+    }
+
+    const fn escape_advice(&self) -> &'static str {
+        match self.quoting {
+            Quoting::Doubled => {
+                "; if a backslash escapes quotes, as in Cassandra's CSV, add --escape '\\'"
+            }
+            Quoting::Escaped(_) | Quoting::None => "",
+        }
+    }
+
+    fn check_size(row: &[u8], columns: usize, line: u64) -> io::Result<()> {
+        if row.len() <= MAX_ROW_BYTES && columns <= MAX_COLUMNS {
+            return Ok(());
+        }
+        Err(io::Error::other(format!(
+            "the row on line {line} has more than 64 MiB or {MAX_COLUMNS} columns: check its quotes and line ends"
+        )))
     }
 }
 

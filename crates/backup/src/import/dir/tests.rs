@@ -10,7 +10,7 @@ fn symbolic_links_are_counted_and_not_followed() {
     let no_excludes = Gitignore::empty();
     let scan = walk(dir.path(), &no_excludes).expect("a folder");
     assert_eq!(scan.files, [dir.path().join("a/b")]);
-    assert_eq!((scan.symlinks, scan.other, scan.failures.len()), (2, 0, 0));
+    assert_eq!((scan.left_out.symlinks, scan.left_out.other_files, scan.failures.len()), (2, 0, 0));
     assert!(walk(&dir.path().join("a/b"), &no_excludes).is_err());
 }
 
@@ -26,7 +26,7 @@ fn export_metadata_files_are_skipped() {
     }
     let scan = walk(dir.path(), &Gitignore::empty()).expect("a folder");
     assert_eq!(scan.files, [dir.path().join("a/.stator-partial")]);
-    assert_eq!(scan.excluded, 0);
+    assert_eq!(scan.left_out.excluded, 0);
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn excludes_skip_whole_subtrees() {
         };
         let mut files: Vec<String> = scan.files.iter().map(relative).collect();
         files.sort();
-        (files, scan.excluded)
+        (files, scan.left_out.excluded)
     };
     assert_eq!(remaining(&[]).0.len(), files.len());
     let (files, excluded) = remaining(&["*.tmp", "node_modules", "/build"]);

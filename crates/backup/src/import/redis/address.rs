@@ -19,7 +19,8 @@ pub struct Address {
     pub(super) is_encrypted: bool,
     /// The optional user name, and the password.
     pub(super) credentials: Option<(Option<Bytes>, Bytes)>,
-    pub(super) db: u64,
+    /// `None` if the user has named none, which means 0.
+    pub(super) db: Option<u64>,
 }
 
 impl Address {
@@ -85,7 +86,7 @@ impl Address {
             server: format!("{}:{port}", server.host()),
             is_encrypted,
             credentials: credentials(user, password)?,
-            db: url_db.or(db).unwrap_or(0),
+            db: url_db.or(db),
         })
     }
 }
@@ -124,14 +125,14 @@ mod tests {
             server: "127.0.0.1:6379".into(),
             is_encrypted: false,
             credentials: None,
-            db: 0,
+            db: None,
         };
         assert_eq!(parse("redis://127.0.0.1", None), Ok(plain));
         let full = Address {
             server: "[::1]:7000".into(),
             is_encrypted: true,
             credentials: Some((Some("mia".into()), "a@b:c/".into())),
-            db: 3,
+            db: Some(3),
         };
         let with_password = |text| {
             Address::parse_with(text, Some(3), Some("a@b:c/".into())).expect("it has the scheme")
@@ -140,7 +141,7 @@ mod tests {
         let password_only = with_password("redis://host/").expect("an address");
         assert_eq!(
             (password_only.credentials, password_only.db),
-            (Some((None, "a@b:c/".into())), 3)
+            (Some((None, "a@b:c/".into())), Some(3))
         );
         assert!(with_password("redis://mia:secret@host").is_err());
         assert!(Address::parse("http://host", None).is_none());

@@ -66,7 +66,7 @@ impl Connection {
             redis.call_ok(&args.into_iter().flatten().collect::<Vec<_>>()).await?;
         }
         // Skip `SELECT` for the default database, since a read-only user may not be allowed to run it.
-        if db != 0 {
+        if let Some(db @ 1..) = db {
             redis.call_ok(&[b"SELECT", db.to_string().as_bytes()]).await?;
         }
         Ok(redis)

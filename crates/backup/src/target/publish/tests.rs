@@ -25,8 +25,13 @@ async fn back_up(store: MemoryStore, seconds: u64, versions: Versions) -> Vec<Co
     let (mut attempt, mut conflicts) = (None, Vec::new());
     loop {
         let partitions = PartitionCount::new(8).expect("valid");
-        let source =
-            Source { now: Time::new(seconds), partitions, members: vec![1], salt: rand::random() };
+        let source = Source {
+            now: Time::new(seconds),
+            partitions,
+            members: vec![1],
+            salt: rand::random(),
+            cluster: String::new(),
+        };
         let (draft, _) = start_draft(&target, source, attempt).await.expect("the store works");
         let Draft { mut backup, mut contents, salt } = draft;
         let leaves = &mut contents.partitions.entry(0).or_default().leaves;

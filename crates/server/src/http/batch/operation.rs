@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -14,7 +15,8 @@ use serde::de::{Deserializer, Error, Visitor};
 use serde_json::value::RawValue;
 use stator_core::object::ObjectKey;
 use stator_core::object::context::SealedContext;
-use stator_db::Put;
+use stator_core::strong::Condition;
+use stator_db::{Db, Mutation, MutationOutcome, Preconditions, Put, Yield};
 
 use super::outcome::Outcome;
 use crate::http::api_state::ApiState;
@@ -63,6 +65,17 @@ pub(in crate::http) struct Written<'a> {
     meta: Option<BTreeMap<String, String>>,
     /// The time to live of a put's value: seconds, or a time such as `1h`.
     ttl: Option<Amount>,
+    /// When a put's value expires: a time in RFC 3339, or `never`.
+    expires: Option<String>,
+    /// As `Stator-Yield`: a put loses to the writes of this many seconds, unless its context covers them.
+    #[serde(rename = "yield")]
+    yield_seconds: Option<u32>,
+    /// As `Stator-Exclusive`: with `yield`, a put fails beside a version that its context doesn't cover.
+    exclusive: Option<bool>,
+    /// For the put of a strong key: the version that it must have, or 0 if it must have no value.
+    if_version: Option<u64>,
+    /// For the put of a strong key, its `Stator-Fence`.
+    fence: Option<u64>,
     /// The context of a put or a delete, from an earlier answer.
     context: Option<String>,
     r: Option<Amount>,
@@ -153,7 +166,35 @@ struct ObjectRequest {
 enum Action {
     Get { confirms_reads: bool },
     Put(Box<Put>),
+    ConditionalPut(Box<Put>, PutConditions),
     Delete(Option<SealedContext>),
+}
+
+/// What a put demands of its object, beyond its context.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct PutConditions {
+    version: Option<u64>,
+    fence: Option<u64>,
+    yield_seconds: Option<u32>,
+    is_exclusive: bool,
+}
+
+impl PutConditions {
+    async fn write(self, db: &Db<'_>, put: Put) -> Result<Outcome, Problem> {
+        let Put { key, context, value, expiry, .. } = put;
+        let condition = self.version.map_or(Condition::None, Condition::version);
+        let guard = Preconditions { context, condition, fence: self.fence, ..Default::default() };
+        let mutation = Mutation::Put(value, expiry);
+        let yielding = self.yield_seconds.map(|seconds| Yield {
+            period: Duration::from_secs(seconds.into()),
+            is_exclusive: self.is_exclusive,
+        });
+        match put::write(db, key, mutation, guard, yielding).await? {
+            MutationOutcome::Object(reply) => Ok(Outcome::Written(reply)),
+            MutationOutcome::Strong(reply) => Ok(Outcome::from_strong(reply)),
+            MutationOutcome::Typed(_) => unreachable!("a put is no update"),
+        }
+    }
 }
 
 impl ParsedOperation {
@@ -201,6 +242,7 @@ impl ParsedOperation {
             Action::Put(put) => {
                 db.put(*put).await.map(Outcome::Written).map_err(Problem::from_write)
             }
+            Action::ConditionalPut(put, conditions) => Box::pin(conditions.write(&db, *put)).await,
             Action::Delete(context) => {
                 db.delete(key, context).await.map(Outcome::Written).map_err(Problem::from_write)
             }
@@ -222,6 +264,13 @@ impl Written<'_> {
         let max_key = api.config.max_key_bytes;
         let key = path::parse_object_key(self.bucket.as_bytes(), self.key.as_bytes(), max_key)?;
         let verb = self.op;
+        let conditions = self.conditions();
+        if conditions.version.is_some() && header_map.contains_key(headers::CONTEXT) {
+            return Err(malformed("a put takes either context or if_version, not both"));
+        }
+        if conditions.is_exclusive && conditions.yield_seconds.is_none() {
+            return Err(malformed("exclusive needs yield"));
+        }
         let params = QueryParams::with_defaults(self.into_params(), params);
         let options = params.db_options()?;
         let action = match (verb, value) {
@@ -232,15 +281,25 @@ impl Written<'_> {
             }
             (Verb::Put, Some(bytes)) => {
                 let (value, expiry) = put::value(&header_map, bytes)?;
-                Action::Put(Box::new(Put::new(
-                    key.clone(),
-                    headers::context(&header_map)?,
-                    value,
-                    expiry,
-                )))
+                let context = headers::context(&header_map)?;
+                let put = Box::new(Put::new(key.clone(), context, value, expiry));
+                if conditions == PutConditions::default() {
+                    Action::Put(put)
+                } else {
+                    Action::ConditionalPut(put, conditions)
+                }
             }
         };
         Ok(ObjectRequest { key, action, options })
+    }
+
+    const fn conditions(&self) -> PutConditions {
+        PutConditions {
+            version: self.if_version,
+            fence: self.fence,
+            yield_seconds: self.yield_seconds,
+            is_exclusive: matches!(self.exclusive, Some(true)),
+        }
     }
 
     /// Takes the value to store. Text and JSON values also set the content type, unless it was given
@@ -285,6 +344,9 @@ impl Written<'_> {
         if let Some(ttl) = self.ttl.take() {
             header_map.insert(headers::TTL, header_value("ttl", &ttl.text())?);
         }
+        if let Some(text) = self.expires.take() {
+            header_map.insert(headers::EXPIRES, header_value("expires", &text)?);
+        }
         if let Some(text) = self.context.take() {
             header_map.insert(headers::CONTEXT, header_value("context", &text)?);
         }
@@ -300,8 +362,11 @@ impl Written<'_> {
         let has_metadata = header_map.keys().any(|name| *name != headers::CONTEXT);
         match self.op {
             Verb::Put => Ok(()),
-            _ if value.is_some() || has_metadata => {
-                Err(malformed("text, json, value, content_type, meta and ttl are only for a put"))
+            _ if value.is_some() || has_metadata => Err(malformed(
+                "text, json, value, content_type, meta, ttl and expires are only for a put",
+            )),
+            _ if self.conditions() != PutConditions::default() => {
+                Err(malformed("if_version, fence, yield and exclusive are only for a put"))
             }
             Verb::Get if !header_map.is_empty() => {
                 Err(malformed("a get takes no context: it returns one"))

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::Serialize;
 use stator_core::object::{Content, ObjectKey, Sibling};
-use stator_core::protocol::request::{GetResponse, PutResponse};
+use stator_core::protocol::request::{GetResponse, PutResponse, StrongOutcome, StrongResponse};
 use stator_core::time::WallTime;
 use stator_db::{RequestBudget, context};
 
@@ -20,6 +20,8 @@ pub(super) enum Outcome {
     Read { key: ObjectKey, reply: GetResponse },
     /// A put or a delete that was acknowledged.
     Written(PutResponse),
+    /// A conditional put that a strong key has accepted.
+    Decided { version: u64, reply: StrongResponse },
     /// Any other outcome.
     Problem(Problem, Intent),
 }
@@ -61,6 +63,17 @@ impl Outcome {
         Self::Problem(problem, intent)
     }
 
+    pub(super) fn from_strong(reply: StrongResponse) -> Self {
+        let version = match &reply.outcome {
+            StrongOutcome::State(state) => state.visible_version(),
+            StrongOutcome::Duplicate { version, .. } => *version,
+            StrongOutcome::Refused(refusal, state) => {
+                return Self::Problem(strong::refusal_problem(*refusal, state), Intent::Write);
+            }
+        };
+        Self::Decided { version, reply }
+    }
+
     /// Encodes the outcome as a line. A get becomes an error line if memory for its values can't be reserved.
     pub(super) async fn into_line(
         self,
@@ -74,6 +87,15 @@ impl Outcome {
                     context: Some(context::encode(&reply.context)),
                     replicas: Some(Replicas::new(reply.replicas, Intent::Write)),
                     versions: reply.versions.and_then(Count::from_versions),
+                    ..Line::new(index, 204)
+                };
+                json::to_vec(&line).into()
+            }
+            Self::Decided { version, reply } => {
+                let line = Line {
+                    context: Some(context::encode(&reply.context)),
+                    replicas: Some(Replicas::new(reply.replicas, Intent::Write)),
+                    etag: Some(format!("\"{version}\"")),
                     ..Line::new(index, 204)
                 };
                 json::to_vec(&line).into()

@@ -11,7 +11,7 @@ use stator_client::human;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{Hex, Metadata, ObjectDigest, Sibling, Value, VersionCounts};
 use stator_core::time::WallTime;
-use stator_db::Expiry;
+use stator_db::{Expiry, Yield};
 
 use crate::http::problem::{Problem, kind};
 use crate::http::request_headers::RareHeaders;
@@ -23,9 +23,10 @@ pub(super) const REPLICAS: HeaderName = HeaderName::from_static("stator-replicas
 pub(super) const VERSIONS: HeaderName = HeaderName::from_static("stator-versions");
 pub(super) const DELETED: HeaderName = HeaderName::from_static("stator-deleted");
 pub(in crate::http) const TTL: HeaderName = HeaderName::from_static("stator-ttl");
-pub(super) const EXPIRES: HeaderName = HeaderName::from_static("stator-expires");
+pub(in crate::http) const EXPIRES: HeaderName = HeaderName::from_static("stator-expires");
 pub(super) const CONFIRM: HeaderName = HeaderName::from_static("stator-confirm");
 const KEEP_EXPIRY: HeaderName = HeaderName::from_static("stator-keep-expiry");
+const EXCLUSIVE: HeaderName = HeaderName::from_static("stator-exclusive");
 const YIELD: HeaderName = HeaderName::from_static("stator-yield");
 pub(in crate::http) const META: &str = "stator-meta-";
 
@@ -76,8 +77,8 @@ pub(super) fn keeps_expiry(headers: &HeaderMap) -> Result<bool, Problem> {
     }
 }
 
-/// The period whose writes a restore's write must not replace.
-pub(super) fn yield_period(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
+/// Which writes of others a tool's write must not replace.
+pub(super) fn yielding(headers: &HeaderMap) -> Result<Option<Yield>, Problem> {
     let Some(value) = headers.find(&YIELD) else { return Ok(None) };
     let seconds = value.to_str().ok().and_then(|text| text.parse::<u32>().ok());
     let invalid = || {
@@ -85,7 +86,9 @@ pub(super) fn yield_period(headers: &HeaderMap) -> Result<Option<Duration>, Prob
             "Stator-Yield is invalid: send a whole number of seconds, or leave the header out";
         Problem::new(kind::CONDITION_INVALID, detail)
     };
-    Ok(Some(Duration::from_secs(seconds.ok_or_else(invalid)?.into())))
+    let period = Duration::from_secs(seconds.ok_or_else(invalid)?.into());
+    let is_exclusive = headers.find(&EXCLUSIVE).is_some_and(|value| value == "true");
+    Ok(Some(Yield { period, is_exclusive }))
 }
 
 fn invalid_context(detail: &str) -> Problem {

@@ -50,11 +50,8 @@ pub(super) async fn post(api: &ApiState, key: ObjectKey, request: Request) -> Ha
     };
     let guard = conditions.into_preconditions(&parts.headers, &params, &mutation);
     let db = api.db(options);
-    let result = match headers::yield_period(&parts.headers)? {
-        Some(period) => Box::pin(db.write_yielding(key, mutation, guard, period)).await,
-        None => db.write(key, mutation, guard).await,
-    };
-    respond(result.map_err(Problem::from_write)?, add.is_some())
+    let yielding = headers::yielding(&parts.headers)?;
+    respond(super::put::write(&db, key, mutation, guard, yielding).await?, add.is_some())
 }
 
 fn invalid(detail: &str) -> Problem {

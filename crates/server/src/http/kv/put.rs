@@ -5,7 +5,7 @@ use bytes::Bytes;
 use http::HeaderMap;
 use stator_core::object::{ObjectKey, Value};
 use stator_core::quorum::QuorumSettings;
-use stator_db::{Expiry, Mutation};
+use stator_db::{Db, Expiry, Mutation, MutationOutcome, Preconditions, Yield};
 
 use super::strong::Conditions;
 use super::{headers, respond};
@@ -13,7 +13,7 @@ use crate::clock;
 use crate::http::api_state::ApiState;
 use crate::http::body;
 use crate::http::path::Target;
-use crate::http::problem::{HandlerResult, Problem};
+use crate::http::problem::{HandlerResult, Problem, kind};
 use crate::http::query::{KEYED_PARAMS, QueryParams};
 
 /// `PUT`. Validates as much as possible before reading the body.
@@ -33,11 +33,27 @@ pub(super) async fn put(api: &ApiState, key: ObjectKey, request: Request) -> Han
     let mutation = Mutation::Put(value, expiry);
     let guard = conditions.into_preconditions(&parts.headers, &params, &mutation);
     let db = api.db(options);
-    let result = match headers::yield_period(&parts.headers)? {
-        Some(period) => Box::pin(db.write_yielding(key, mutation, guard, period)).await,
-        None => db.write(key, mutation, guard).await,
+    let yielding = headers::yielding(&parts.headers)?;
+    respond(write(&db, key, mutation, guard, yielding).await?, false)
+}
+
+pub(in crate::http) async fn write(
+    db: &Db<'_>,
+    key: ObjectKey,
+    mutation: Mutation,
+    guard: Preconditions,
+    yielding: Option<Yield>,
+) -> Result<MutationOutcome, Problem> {
+    let Some(yielding) = yielding else {
+        return db.write(key, mutation, guard).await.map_err(Problem::from_write);
     };
-    respond(result.map_err(Problem::from_write)?, false)
+    Box::pin(db.write_yielding(key, mutation, guard, yielding)).await.map_err(|error| {
+        if yielding.explains(&error) {
+            let detail = "the object has a version that the context doesn't cover: read it again";
+            return Problem::new(kind::CONDITION_FAILED, detail);
+        }
+        Problem::from_write(error)
+    })
 }
 
 /// Builds a value from `bytes`, parsing its metadata and expiry from `headers`.

@@ -126,7 +126,7 @@ pub(super) fn respond(result: &StrongResponse, returns_sum: bool) -> HandlerResu
     Ok(response)
 }
 
-fn refusal_problem(refusal: Refusal, state: &StrongState) -> Problem {
+pub(in crate::http) fn refusal_problem(refusal: Refusal, state: &StrongState) -> Problem {
     let (version, has_siblings) = (state.visible_version(), state.has_siblings(clock::now()));
     let current = if version == 0 {
         "the object does not exist".to_owned()

@@ -11,7 +11,8 @@ use stator_core::types::{Document, Head, Kind, UNFINISHED, Update};
 use stator_db::{Error, Expiry, Mutation};
 use stator_tool::backup::Archive;
 use stator_tool::backup::format::Backup;
-use stator_tool::restore::{self, Restore, Selector, Totals};
+use stator_tool::restore::{self, Restore, Totals};
+use stator_tool::selector::Selector;
 use stator_tool::writer::Writer;
 
 use super::regions::run_regions;
@@ -40,25 +41,23 @@ fn start_restore(drill: &mut Drill, saved: &Saved, bucket: &'static str) -> Runn
 }
 
 pub(super) fn start_restore_at(drill: &mut Drill, node: usize, saved: &Saved) -> Running<u64> {
-    let writer = Writer::new(drill.world.remote(node));
+    let writer = Writer::new(drill.world.remote(node), 1);
     let restore = Restore { writer, ..plain_restore(drill, SOURCE) };
     start(drill, saved, restore)
 }
 
 fn plain_restore(drill: &mut Drill, bucket: &'static str) -> Restore {
     Restore {
-        writer: Writer::new(drill.world.remote(0)),
+        writer: Writer::new(drill.world.remote(0), 1),
         overwrite: false,
         deletes: false,
         adds_members: false,
-        jobs: 1,
         bucket_renames: [(SOURCE.into(), bucket.into())].into(),
         dry_run: None,
     }
 }
 
 fn start(drill: &mut Drill, saved: &Saved, restore: Restore) -> Running<u64> {
-    let restore = Arc::new(restore);
     let archive = Arc::clone(&saved.archive);
     let backup = saved.backup.clone();
     drill.world.start_command(async move {
@@ -178,7 +177,8 @@ fn restore_keeps_value_put_by_a_slow_clock() {
             drill.world.nodes[2].clock_skew_ms = 300_000;
             drill.kill(&[0, 1, 2]);
             drill.start(&[0, 1, 2]);
-            drill.wait(60);
+            // Any earlier, and the slow clock would date the new value before the saved one.
+            drill.wait(360);
         },
         |drill, key| drill.set(1, key, "new", Expiry::Never),
         |drill, key, failed| assert_eq!((drill.get(2, key).as_deref(), failed), (Ok("new"), 0)),

@@ -5,15 +5,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use stator_client::{Detail, HealthState};
 use stator_core::quorum::{Level, QuorumSettings};
 use stator_core::ring::StagedChange;
 use stator_db::Expiry;
 use stator_tool::backup::format::Backup;
 use stator_tool::backup::{Archive, BackupJob, save};
-use stator_tool::progress::Progress;
-use stator_tool::repairs::{self, Coverage};
+use stator_tool::repairs;
 use stator_tool::survey::query_reports;
 use stator_tool::{failure::Failure, rescue};
 
@@ -21,6 +19,7 @@ use super::regions::{run_regions, two_regions};
 use super::rescue::{with_one_replica, write_alone};
 use super::{Drill, key, run_drill};
 use crate::inspect::durable_object;
+use crate::world::tools::desk::Silent;
 
 pub(super) type Running<T> = Rc<RefCell<Option<T>>>;
 
@@ -67,30 +66,18 @@ fn export_waits_for_a_write_whose_second_hint_is_on_a_dead_node() {
         drill.wait_until(|world| {
             nodes[..3].iter().any(|&node| durable_object(&world.nodes[node].disk, &cart).is_some())
         });
-        assert_eq!(prepare_export(drill, nodes[0]).0, Coverage::Complete);
+        assert_eq!(prepare_export(drill, nodes[0]), Ok(()));
         assert!(nodes[..3].iter().filter(|&&node| drill.stores(node, &cart)).count() >= 2);
     });
 }
 
-#[derive(Clone, Default)]
-struct Warnings(Arc<Mutex<Vec<String>>>);
-
-impl Progress for Warnings {
-    fn advance(&self, _: u64) {}
-    fn failed(&self, _: &str, _: &str) {}
-    fn note(&self, _: &str) {}
-    fn warn(&self, text: &str) {
-        self.0.lock().push(text.to_owned());
-    }
-}
-
-/// Returns the export's warnings too.
-fn prepare_export(drill: &mut Drill, node: usize) -> (Coverage, String) {
+/// Returns why the export doesn't begin.
+fn prepare_export(drill: &mut Drill, node: usize) -> Result<(), String> {
     let cluster = drill.world.remote(node);
     let command = drill.world.start_command(async move {
-        let warnings = Warnings::default();
-        let coverage = repairs::wait_for_export(&cluster, &warnings).await;
-        (coverage, warnings.0.lock().concat())
+        repairs::wait_for_export(&cluster, false, &Silent)
+            .await
+            .map_err(|failure| failure.to_string())
     });
     while command.borrow().is_none() {
         drill.advance(Duration::from_millis(100));
@@ -99,19 +86,18 @@ fn prepare_export(drill: &mut Drill, node: usize) -> (Coverage, String) {
 }
 
 #[test]
-fn export_warns_of_writes_beyond_a_split() {
+fn export_refuses_to_miss_writes_beyond_a_split() {
     run_regions(&[5, 3], |drill| {
         drill.wait(30);
-        assert_eq!(prepare_export(drill, 0), (Coverage::Complete, String::new()));
+        assert_eq!(prepare_export(drill, 0), Ok(()));
         drill.split(&[3, 4], 60);
         drill.wait(30);
-        let (_, warnings) = prepare_export(drill, 0);
-        assert!(warnings.contains("writes that only n4, n5 have"), "{warnings}");
+        let refusal = prepare_export(drill, 0).expect_err("two members are cut off");
+        assert!(refusal.contains("writes that only n4, n5 have"), "{refusal}");
         drill.wait(90);
         drill.kill(&[5, 6, 7]);
-        let (coverage, warnings) = prepare_export(drill, 0);
-        assert_eq!(coverage, Coverage::Unknown);
-        assert!(warnings.contains("recent writes of other regions"), "{warnings}");
+        let refusal = prepare_export(drill, 0).expect_err("a region is down");
+        assert!(refusal.contains("recent writes of other regions"), "{refusal}");
     });
 }
 
@@ -123,20 +109,20 @@ fn export_waits_for_the_other_regions_writes_or_fails() {
         drill.split(&[3, 4, 5], 160);
         drill.set(3, &cart, "milk", Expiry::Never);
         drill.wait(10);
-        assert!(prepare_export(drill, 0).0.check().is_err());
+        assert!(prepare_export(drill, 0).is_err());
         assert!(!drill.stores(0, &cart));
-        assert_eq!(prepare_export(drill, 0), (Coverage::Complete, String::new()));
+        assert_eq!(prepare_export(drill, 0), Ok(()));
         assert!(drill.stores(0, &cart));
     });
 }
 
 #[test]
-fn export_does_not_fail_for_the_lag_of_a_dead_member() {
+fn export_does_not_blame_its_region_for_the_lag_of_a_dead_member() {
     run_regions(&[3, 3], |drill| {
         drill.kill(&[2]);
         drill.set(3, &key("default", "cart"), "milk", Expiry::Never);
         drill.wait(30);
-        assert_eq!(prepare_export(drill, 0).0, Coverage::Unknown);
+        assert!(prepare_export(drill, 0).is_err_and(|refusal| refusal.contains("recent writes")));
     });
 }
 

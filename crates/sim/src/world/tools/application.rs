@@ -188,6 +188,16 @@ impl Application {
         bounds
     }
 
+    /// Records that a tool has just replaced a key's items.
+    pub(super) fn record_replacement(&self, key: &str, items: &[Item], started_at: Instant) {
+        let call = Call { started_at, acknowledged_at: Some(self.process.terminal.now()) };
+        let mut ledger = self.ledger.borrow_mut();
+        ledger.retain(|item, _| item.key != key);
+        ledger.extend(
+            items.iter().map(|&item| (item, Entry { addition: call, removals: Vec::new() })),
+        );
+    }
+
     /// Forgets all items, as after a drop of the bucket.
     pub(super) fn forget(&self) {
         self.ledger.borrow_mut().clear();

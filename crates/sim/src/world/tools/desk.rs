@@ -15,7 +15,8 @@ use crate::rng::Chance;
 use crate::world::World;
 
 pub(in crate::world) use super::episodes::Silent;
-pub(in crate::world) use super::storage::Remains;
+pub(in crate::world) use super::storage::{ImportJournal, Remains};
+pub(in crate::world) use super::transfers::import;
 
 impl World {
     fn reliable_process(&mut self) -> Arc<Process> {

@@ -1,16 +1,15 @@
 //! An episode runs one tool on buckets of its own, and states what they must hold at the end of the run.
 //!
-//! A tool that reports success without a gap has every write that was acknowledged before it began. It replaces no later
+//! Each episode takes the exit status from the code that the command uses. A tool that exits with 0 has every write that was acknowledged before it began. It replaces no later
 //! write and revives no deleted value, unless that is its job. Two things excuse it, as in the manual: a write to the
 //! key that may still take effect, and a disk that is lost meanwhile.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 use parking_lot::Mutex;
 use stator_client::BucketSettings;
 use stator_core::object::{BucketName, ConflictRule, Generation};
@@ -22,23 +21,24 @@ use stator_tool::backup::{BackupJob, save};
 use stator_tool::cluster::Remote;
 use stator_tool::copy::BucketCopy;
 use stator_tool::failure::Failure;
-use stator_tool::import::{self, Buckets, Importer};
+use stator_tool::import;
 use stator_tool::progress::Progress;
 use stator_tool::rescue;
-use stator_tool::restore::{self, Restore, Selector};
+use stator_tool::restore::{self, Restore};
+use stator_tool::selector::Selector;
 use stator_tool::writer::Writer;
 
 use super::application::{Application, Bounds, Calls, Consistency, Expectation, KEYS, name};
 use super::connection::{Connection, Doubts, Process};
 use super::executor::Terminal;
 use super::storage::{Files, Folder, Remains, StateFile};
-use super::{claims, values};
+use super::{claims, transfers, values};
 use crate::network::Site;
 use crate::rng::Chance;
 use crate::world::World;
 
 const MAX_RUNS: usize = 6;
-const JOBS: usize = 3;
+pub(super) const JOBS: usize = 3;
 /// Long enough for the requests of a killed run to end.
 const RERUN_DELAY: Duration = Duration::from_secs(3);
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -82,7 +82,7 @@ impl Episode {
     pub(super) async fn run(self, has_regions: bool) {
         self.started_at.set(self.terminal.now());
         // Reads in one region don't see the latest writes of another, so the ledger knows less there.
-        let choice = self.terminal.rng().below(if has_regions { 4 } else { 13 });
+        let choice = self.terminal.rng().below(if has_regions { 4 } else { 15 });
         match choice {
             0 => claims::verify(&self).await,
             1 => claims::status(&self).await,
@@ -90,8 +90,9 @@ impl Episode {
             3 | 4 => self.restore_into().await,
             5 => self.restore_in_place().await,
             6 => self.roll_back().await,
-            7 => self.import().await,
-            8..=10 => self.copy().await,
+            7 | 8 => transfers::import_twice(&self).await,
+            9 => transfers::export(&self).await,
+            10..=12 => self.copy().await,
             _ => self.rescue().await,
         };
     }
@@ -118,7 +119,7 @@ impl Episode {
     }
 
     /// For a tool that must see a value to replace it.
-    fn overlapping(&self) -> Consistency {
+    pub(super) fn overlapping(&self) -> Consistency {
         self.any_of(&[Consistency::Strict, Consistency::Strict, Consistency::Strong])
     }
 
@@ -130,7 +131,7 @@ impl Episode {
     }
 
     /// Creates a bucket, and waits until every node knows its properties.
-    async fn create(
+    pub(super) async fn create(
         &self,
         role: &str,
         consistency: Consistency,
@@ -153,7 +154,7 @@ impl Episode {
     }
 
     /// Drops a bucket, and waits until every node knows that.
-    async fn drop_bucket(&self, application: &Application) -> Option<()> {
+    pub(super) async fn drop_bucket(&self, application: &Application) -> Option<()> {
         let bucket = application.bucket.clone();
         self.connect().await.drop_bucket(bucket.clone()).await.ok()?;
         let is_dropped = move |view: &View| view.lifecycles.generation(&bucket) > Generation::FIRST;
@@ -169,7 +170,7 @@ impl Episode {
     }
 
     /// Runs a tool, and kills it now and then, until it succeeds. Also returns the start of the last run.
-    async fn until_success<T>(
+    pub(super) async fn until_success<T>(
         &self,
         rescued_bucket: Option<&BucketName>,
         tool: impl AsyncFn(Connection) -> Result<T, Failure>,
@@ -193,12 +194,22 @@ impl Episode {
         None
     }
 
-    fn excuse_doubts(&self, bucket: &BucketName, bounds: &mut Bounds) {
+    pub(super) fn excuse_doubts(&self, bucket: &BucketName, bounds: &mut Bounds) {
         let is_in_doubt = |key: &&str| self.doubts.contains(&values::key(name(bucket, key)));
         bounds.excused.extend(KEYS.into_iter().filter(is_in_doubt));
     }
 
-    async fn expect(
+    /// Records a fault, unless a disk has been lost since the episode began.
+    pub(super) async fn report(&self, violation: Option<String>) -> Option<()> {
+        let started_at = self.started_at.get();
+        let record = move |world: &mut World| {
+            world.stats.tool_runs_checked += 1;
+            (world.data_loss_at <= started_at).then(|| world.history.tools.extend(violation))
+        };
+        self.terminal.in_world(record).await
+    }
+
+    pub(super) async fn expect(
         &self,
         tool: &'static str,
         bucket: &BucketName,
@@ -226,7 +237,7 @@ impl Episode {
                 job.stop().await;
             }
             let (backup, _) = result?;
-            require(backup.gaps.is_empty()).map(|()| backup)
+            backup.check().map(|()| backup)
         };
         source.work(12, Calls::Any).await;
         join(self.until_success(None, &tool), source.work(4, Calls::Any)).await;
@@ -245,15 +256,14 @@ impl Episode {
             let folder =
                 Folder { process: Arc::clone(&connection.process), files: Arc::clone(files) };
             let selectors = [Selector::parse(bucket.to_string().as_ref())];
-            let restore = Arc::new(Restore {
-                writer: Writer::new(Remote::new(connection).with_confirmed_reads()),
+            let restore = Restore {
+                writer: Writer::new(Remote::new(connection).with_confirmed_reads(), JOBS),
                 overwrite: deletes,
                 deletes,
                 adds_members: false,
-                jobs: JOBS,
                 bucket_renames: [(bucket.as_bytes().clone(), target.as_bytes().clone())].into(),
                 dry_run: None,
-            });
+            };
             let differences = restore::prepare(&restore, backup, &selectors).await?;
             let mut totals = restore::Totals::default();
             let mut failures = Vec::new();
@@ -266,9 +276,10 @@ impl Episode {
                 &mut failures,
                 |_| Silent,
             );
-            let warning = run.await?;
+            run.await?;
             restore.writer.check_drops().await?;
-            require(failures.is_empty() && warning.is_none() && differences.errors.is_empty())
+            differences.check()?;
+            totals.check(&selectors)
         };
         self.until_success(None, tool).await.map(drop)
     }
@@ -318,42 +329,6 @@ impl Episode {
         application.work(8, Calls::Any).await;
         self.restore(&saved, &application.bucket, true).await?;
         self.expect("a restore with --delete", &application.bucket, saved.bounds).await
-    }
-
-    /// An import replaces the keys of its source, and leaves the others.
-    async fn import(&self) -> Option<()> {
-        let target = self.create("target", self.overlapping(), None).await?;
-        target.work(10, Calls::Any).await;
-        let keys = KEYS.into_iter().filter(|_| self.terminal.rng().roll(Chance::percent(70)));
-        let source: BTreeMap<_, _> = keys.map(|key| (key, target.new_object(key))).collect();
-        let drop_state = Cell::new(*self.terminal.rng().pick(&[
-            BucketDrop::None,
-            BucketDrop::None,
-            BucketDrop::Planned,
-        ]));
-        let tool = async |connection| {
-            let importer = Importer::new(&Remote::new(connection), Buckets::One);
-            let mut stores = source.iter().map(|(key, (_, values))| {
-                importer.store(target.bucket.as_bytes(), key.as_bytes(), values.clone())
-            });
-            let mut results = join_all(stores.by_ref().take(2)).await;
-            if drop_state.get() == BucketDrop::Planned {
-                drop_state.set(BucketDrop::Unknown);
-                if self.drop_bucket(&target).await.is_some() {
-                    drop_state.set(BucketDrop::None);
-                }
-            }
-            results.extend(join_all(stores).await);
-            require(results.iter().all(Result::is_ok))?;
-            importer.writer.check_drops().await
-        };
-        self.until_success(None, tool).await.filter(|_| drop_state.get() != BucketDrop::Unknown)?;
-        let mut bounds = target.bounds();
-        for items in [&mut bounds.required, &mut bounds.allowed] {
-            items.retain(|item| !source.contains_key(item.key));
-            items.extend(source.values().flat_map(|(items, _)| items));
-        }
-        self.expect("an import", &target.bucket, bounds).await
     }
 
     /// A copy mirrors its source, until an application writes to its target.
@@ -440,7 +415,7 @@ impl Episode {
         };
         application.work(6, Calls::Any).await;
         let (totals, _) = self.until_success(Some(&application.bucket), &tool).await?;
-        let has_gap = totals.doubtful + totals.superseded + totals.not_deleted > 0;
+        let has_gap = totals.check().is_err() || totals.superseded > 0;
         if self.terminal.rng().roll(Chance::percent(50)) {
             application.work(10, Calls::Any).await;
             // The tombstones may be collected meanwhile.
@@ -459,15 +434,6 @@ impl Episode {
         self.terminal.in_world(record).await;
         Some(())
     }
-}
-
-/// A drop of the bucket in the middle of an import.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum BucketDrop {
-    None,
-    Planned,
-    /// It was requested, and may still take effect.
-    Unknown,
 }
 
 /// A backup, and the bounds of one bucket in it.

@@ -16,7 +16,7 @@ use stator_client::{
     BackupSettings, BucketDocument, BucketList, BucketSettings, ChangeEvent, ClusterOverview,
     Conditions, Context, Decided, Detail, Endpoint, Expiry, KeysQuery, MemberDocument, NodeReport,
     ObjectName, Outcome, RepairsDocument, ReplicaDocument, RescueRequest, RescueResponse, Since,
-    StoredObject, StoredValue, Tokens,
+    StoredGet, StoredObject, StoredPut, StoredValue, Tokens,
 };
 use stator_core::bucket::{BucketProperties, MutableProperties, Property};
 use stator_core::feed::{FeedError, FeedEvent, FeedSpec, FeedStart, Position, Reader};
@@ -38,6 +38,7 @@ use stator_tool::cluster::{Attempts, Cluster, Horizon, Host, Remote, Reply};
 
 use super::connection::{Connection, Server, busy, named_problem, problem};
 use super::values;
+use crate::rng::Chance;
 use crate::world::tasks::{SimulatedNode, TIMEOUT};
 
 const PAGE_KEYS: u32 = 3;
@@ -51,16 +52,19 @@ impl Connection {
         mutation: Mutation,
         preconditions: Preconditions,
     ) -> Reply<MutationOutcome> {
-        let period = self.yields_since.map(|since| since.age(self));
+        let yielding = self.yields_since.map(|since| since.to_yield(self));
         let write = move |node: SimulatedNode, key| async move {
-            match period {
-                Some(period) => {
-                    node.db().write_yielding(key, mutation, preconditions, period).await
-                }
-                None => node.db().write(key, mutation, preconditions).await,
+            let Some(stator_client::Yield { period, is_exclusive }) = yielding else {
+                return node.db().write(key, mutation, preconditions).await.map(Some);
+            };
+            let yielding = stator_db::Yield { period, is_exclusive };
+            match node.db().write_yielding(key, mutation, preconditions, yielding).await {
+                Err(error) if yielding.explains(&error) => Ok(None),
+                result => result.map(Some),
             }
         };
-        self.write(values::key(name), write).await
+        let outcome = self.write(values::key(name), write).await?;
+        outcome.ok_or_else(|| problem(412, "it has another version".to_owned(), Outcome::Refused))
     }
 
     async fn send_update(
@@ -78,6 +82,37 @@ impl Connection {
             }
             result => result.map(drop),
         }
+    }
+
+    /// One put of a batch.
+    async fn put_in_batch(&self, put: &StoredPut) -> Reply<Option<Context>> {
+        let name = ObjectName { bucket: &put.bucket, key: &put.key };
+        if put.conditions != Conditions::default() {
+            return match self.write_if(name, Some(&put.value), put.conditions).await? {
+                Decided::Done { .. } => Ok(None),
+                Decided::Refused { why, .. } => Err(problem(412, why, Outcome::Refused)),
+            };
+        }
+        let yields_since = put.yielding.map(|yielding| {
+            let since = Horizon::new(self, yielding.period);
+            if yielding.is_exclusive { since.exclusive() } else { since }
+        });
+        Self { yields_since, ..self.clone() }.put(name, &put.value, put.context.as_ref()).await
+    }
+
+    /// Refuses some batches as a whole, as a rate limit does.
+    async fn admit_batch(&self) -> Reply<()> {
+        self.view().await?;
+        let is_faulty = self.process.break_chance != Chance::percent(0);
+        if is_faulty && self.process.terminal.rng().roll(Chance::percent(10)) {
+            return Err(named_problem(
+                429,
+                "too-fast",
+                "the batch is too large".to_owned(),
+                Outcome::Refused,
+            ));
+        }
+        Ok(())
     }
 
     async fn view(&self) -> Reply<View> {
@@ -553,6 +588,46 @@ impl Cluster for Connection {
         let state = self.read(|node| async move { node.db().read_strong(&key).await }).await?;
         let document = json!({ "version": state.version, "fence": state.fence });
         Ok(serde_json::from_value(document).expect("the client reads the nodes' documents"))
+    }
+
+    async fn get_many(&self, gets: &[StoredGet]) -> Reply<Vec<Reply<StoredObject>>> {
+        self.admit_batch().await?;
+        let reads = gets
+            .iter()
+            .map(|get| self.get(ObjectName { bucket: &get.bucket, key: &get.key }, get.r));
+        Ok(join_all(reads.collect::<Vec<_>>()).await)
+    }
+
+    async fn put_many(&self, puts: &[StoredPut]) -> Reply<Vec<Reply<Option<Context>>>> {
+        self.admit_batch().await?;
+        Ok(join_all(puts.iter().map(|put| self.put_in_batch(put)).collect::<Vec<_>>()).await)
+    }
+
+    fn objects(
+        &self,
+        bucket: &[u8],
+        prefix: &Bytes,
+    ) -> BoxStream<'static, Reply<(Bytes, StoredObject)>> {
+        assert!(prefix.is_empty(), "no episode exports a prefix");
+        let keys = self.keys(bucket, KeysQuery::default());
+        let state = (self.clone(), Bytes::copy_from_slice(bucket), keys, None);
+        let objects = stream::unfold(state, |(connection, bucket, mut keys, unread)| async move {
+            let key: Reply<Bytes> = match unread {
+                Some(key) => Ok(key),
+                None => keys.next().await?,
+            };
+            let (item, unread) = match key {
+                Ok(key) => {
+                    match connection.get(ObjectName { bucket: &bucket, key: &key }, None).await {
+                        Ok(object) => (Ok((key, object)), None),
+                        Err(error) => (Err(error), Some(key)),
+                    }
+                }
+                Err(error) => (Err(error), None),
+            };
+            Some((item, (connection, bucket, keys, unread)))
+        });
+        objects.boxed()
     }
 
     fn keys(&self, bucket: &[u8], query: KeysQuery) -> BoxStream<'static, Reply<Bytes>> {

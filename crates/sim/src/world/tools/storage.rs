@@ -1,7 +1,9 @@
-//! The files of a backup, a copy and a removed node, which outlast their process.
+//! The files of a backup, a copy, an import and a removed node, which outlast their process.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, Cursor, Write};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -14,6 +16,7 @@ use stator_tool::backup::format::{Backup, Pack, Time};
 use stator_tool::backup::{Archive, Conflict, PackNames, ReadError, WriteRate};
 use stator_tool::copy::JournalFile;
 use stator_tool::failure::Failure;
+use stator_tool::import::{BlockFile, JournalFolder};
 
 use super::connection::Process;
 use crate::disk::Disk;
@@ -124,6 +127,48 @@ impl JournalFile for StateFile {
         self.buffer.clear();
         write(&mut self.buffer)?;
         *self.contents.lock() = std::mem::take(&mut self.buffer);
+        Ok(())
+    }
+}
+
+/// The journal of the imports into one bucket.
+#[derive(Clone, Default)]
+pub(in crate::world) struct ImportJournal(Rc<RefCell<Vec<u8>>>);
+
+impl JournalFolder for ImportJournal {
+    fn open(&self, _: u128) -> Result<Option<Rc<dyn BlockFile>>, Failure> {
+        Ok(Some(Rc::new(self.clone())))
+    }
+
+    fn temporary(&self) -> Option<Rc<dyn BlockFile>> {
+        None
+    }
+}
+
+impl BlockFile for ImportJournal {
+    fn name(&self) -> String {
+        "import.state".to_owned()
+    }
+
+    fn read(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        buffer.fill(0);
+        io::Read::read(&mut self.0.borrow().get(offset as usize..).unwrap_or_default(), buffer)
+            .map(drop)
+    }
+
+    fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        let mut contents = self.0.borrow_mut();
+        let mut cursor = Cursor::new(&mut *contents);
+        cursor.set_position(offset);
+        cursor.write_all(bytes)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn clear(&self) -> io::Result<()> {
+        self.0.take();
         Ok(())
     }
 }

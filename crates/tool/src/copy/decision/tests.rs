@@ -1,3 +1,5 @@
+use std::time::UNIX_EPOCH;
+
 use super::*;
 
 /// Parses words such as `apple@1`: a value, and the time of its write.

@@ -129,6 +129,8 @@ pub(crate) struct PutRequestMessage {
     pub(crate) max_stamp: ::core::option::Option<u64>,
     #[prost(fixed64, optional, tag = "9")]
     pub(crate) yields_since: ::core::option::Option<u64>,
+    #[prost(bool, tag = "10")]
+    pub(crate) is_exclusive: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct PutResponseMessage {

@@ -135,7 +135,7 @@ proptest! {
 
     #[test]
     fn stamp_limits_round_trip(mut request in values::put_request(), bits in any::<u64>()) {
-        for limit in [Precedence::AtMost, Precedence::Yielding] {
+        for limit in [Precedence::AtMost, Precedence::Yielding, Precedence::Exclusive] {
             request.precedence = limit(Stamp::from_bits(bits));
             let decoded = PutRequest::try_from(PutRequestMessage::from(&request)).ok();
             prop_assert_eq!(decoded.as_ref(), Some(&request));

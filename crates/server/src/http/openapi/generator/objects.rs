@@ -122,6 +122,8 @@ pub(super) fn confirm_header() -> utoipa::openapi::path::Parameter {
     )
 }
 
+const EXCLUSIVE: &str = "For `stator import`, with Stator-Yield: `true` makes a plain put fail with 412 if the replica that takes it has a version that the context doesn't cover.";
+
 fn yield_header() -> utoipa::openapi::path::Parameter {
     in_header(
         "Stator-Yield",
@@ -263,6 +265,7 @@ fn put() -> OperationBuilder {
             ))
             .parameter(in_header("Stator-Meta-*", META, text(), json!("red")))
             .parameter(yield_header())
+            .parameter(in_header("Stator-Exclusive", EXCLUSIVE, text(), json!("true")))
             .response("204", ack_response());
     let put = with_conditions(put);
     let extra_errors: &[Kind] = &[

@@ -1,0 +1,225 @@
+//! An import undoes no write of an application, and a backup never claims more than it has.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use stator_client::StoredValue;
+use stator_core::membership::admin::AdminRequest;
+use stator_core::object::{Metadata, ObjectKey, Value};
+use stator_core::types::Update;
+use stator_db::{Expiry, Mutation, Preconditions, Yield};
+use stator_tool::backup::Archive;
+use stator_tool::backup::format::Backup;
+use stator_tool::failure::Failure;
+use stator_tool::import::{Mode, Object, Totals};
+
+use super::last_copy::wipe;
+use super::regions::run_regions;
+use super::restores::{back_up, start_restore_at};
+use super::tools::{Running, finish, start_backup};
+use super::{Drill, add, key, run_drill};
+use crate::world::tools::desk::{ImportJournal, import};
+
+const KEYS: [&str; 3] = ["changed", "deleted", "untouched"];
+
+fn start_import(
+    drill: &mut Drill,
+    objects: Vec<Object>,
+    (journal, mode): (&ImportJournal, Mode),
+) -> Running<Result<Totals, Failure>> {
+    let cluster = drill.world.remote(0);
+    let journal = journal.clone();
+    drill
+        .world
+        .start_command(async move { import(&cluster, (&journal, mode), objects, async {}).await })
+}
+
+fn object(bucket: &'static str, key: &'static str, value: StoredValue) -> Object {
+    Object { bucket: bucket.into(), key: key.into(), values: vec![value], version: None }
+}
+
+fn plain(text: &'static str) -> StoredValue {
+    StoredValue { value: text.into(), ..StoredValue::default() }
+}
+
+fn set(members: &'static str) -> StoredValue {
+    StoredValue { content_type: Some("application/vnd.stator+json".to_owned()), ..plain(members) }
+}
+
+fn import_all(
+    drill: &mut Drill,
+    bucket: &'static str,
+    text: &'static str,
+    options: (&ImportJournal, Mode),
+) -> Result<Totals, Failure> {
+    let objects = KEYS.map(|key| object(bucket, key, plain(text))).to_vec();
+    let command = start_import(drill, objects, options);
+    finish(drill, &command)
+}
+
+/// Imports `new` over `old` again and again. The client's write comes later in each round, until it follows the import.
+fn race(
+    (old, new): (Option<&StoredValue>, &StoredValue),
+    write: impl Fn(&mut Drill, &ObjectKey),
+    check: impl Fn(&str) -> bool,
+) {
+    run_drill(3, 1, |drill| {
+        for millis in 0.. {
+            let bucket = format!("imported-{millis}").leak();
+            let journal = ImportJournal::default();
+            let mut first = vec![object(bucket, "other", plain("v"))];
+            first.extend(old.map(|old| object(bucket, "key", old.clone())));
+            let command = start_import(drill, first, (&journal, Mode::Report));
+            finish(drill, &command).expect("the cluster is healthy");
+            drill.wait(1);
+            let second = vec![object(bucket, "key", new.clone())];
+            let command = start_import(drill, second, (&journal, Mode::Report));
+            drill.advance(Duration::from_millis(millis));
+            let has_ended = command.borrow().is_some();
+            let key = key(bucket, "key");
+            write(drill, &key);
+            finish(drill, &command).expect("the cluster is healthy");
+            drill.wait(1);
+            let found = drill.get(2, &key).expect("the cluster is healthy");
+            assert!(check(&found), "{found} after {millis} ms");
+            if has_ended {
+                break;
+            }
+        }
+    });
+}
+
+#[test]
+fn import_keeps_a_member_that_is_inserted_meanwhile() {
+    let insert = |drill: &mut Drill, key: &ObjectKey| {
+        drill.update(1, key, Update::Members([("theirs".into(), true)].into()), Expiry::Never);
+    };
+    for old in [None, Some(&set(r#"["a"]"#))] {
+        race((old, &set(r#"["b","c"]"#)), insert, |found| found.contains("theirs"));
+    }
+}
+
+#[test]
+fn put_of_an_import_is_refused_beside_a_version_that_its_read_has_missed() {
+    run_drill(3, 1, |drill| {
+        for bucket in ["people", "redis.0"] {
+            let name = key(bucket, "ann");
+            drill.set(0, &name, "old", Expiry::Never);
+            let read = name.clone();
+            let row = drill.call(0, async move |db| db.get_row(read).await).expect("it is healthy");
+            drill.write(1, &name, Mutation::Delete).expect("the cluster is healthy");
+            drill.wait(5);
+            let yielding = Yield { period: Duration::from_secs(1), is_exclusive: true };
+            let written = name.clone();
+            let result = drill.call(0, async move |db| {
+                let value = Value { bytes: "new".into(), metadata: Metadata::default() };
+                let guard = Preconditions { context: row.context, ..Preconditions::default() };
+                db.write_yielding(written, Mutation::Put(value, Expiry::Never), guard, yielding)
+                    .await
+                    .map(drop)
+            });
+            assert!(result.is_err_and(|error| yielding.explains(&error)));
+            assert_eq!(drill.get(2, &name).as_deref(), Ok(""));
+        }
+    });
+}
+
+fn read_all(drill: &mut Drill, bucket: &'static str) -> [String; 3] {
+    KEYS.map(|name| drill.get(2, &key(bucket, name)).expect("the cluster is healthy"))
+}
+
+#[test]
+fn repeated_import_replaces_only_its_own_writes() {
+    for bucket in ["people", "redis.0", "strong.people"] {
+        run_drill(3, 1, |drill| {
+            let journal = ImportJournal::default();
+            let first = import_all(drill, bucket, "first", (&journal, Mode::Report));
+            assert!(first.is_ok_and(|totals| totals.objects == 3 && totals.check().is_ok()));
+            for name in ["changed", "deleted"] {
+                drill.write(1, &key(bucket, name), Mutation::Delete).expect("it is healthy");
+            }
+            drill.set(1, &key(bucket, "changed"), "theirs", Expiry::Never);
+            let missing = drill.get(2, &key(bucket, "deleted")).expect("it is healthy");
+            // By now, the tombstone is gone.
+            drill.wait(600);
+
+            let second = import_all(drill, bucket, "second", (&journal, Mode::Report));
+            assert!(second.is_ok_and(|totals| totals.conflicts == 2 && totals.check().is_err()));
+            assert_eq!(read_all(drill, bucket), ["theirs", &missing, "second"]);
+
+            let without_journal = (&ImportJournal::default(), Mode::Report);
+            assert!(import_all(drill, bucket, "third", without_journal).is_err());
+            let added = import_all(drill, bucket, "third", (&journal, Mode::Add));
+            assert!(added.is_ok_and(|totals| totals.kept == 3 && totals.check().is_ok()));
+            assert_eq!(read_all(drill, bucket), ["theirs", &missing, "second"]);
+
+            let forced = import_all(drill, bucket, "third", (&journal, Mode::Overwrite));
+            assert!(forced.is_ok_and(|totals| totals.check().is_ok()));
+            assert_eq!(read_all(drill, bucket), ["third"; 3]);
+        });
+    }
+}
+
+fn back_up_to(drill: &mut Drill, archive: &Arc<dyn Archive>) -> Result<Backup, Failure> {
+    let command = start_backup(drill, archive);
+    finish(drill, &command)
+}
+
+#[test]
+fn backup_after_the_loss_of_all_owners_has_a_gap() {
+    run_drill(3, 1, |drill| {
+        drill.set(0, &key("default", "cart"), "milk", Expiry::Never);
+        let archive = drill.world.empty_archive();
+        assert!(back_up_to(drill, &archive).is_ok_and(|backup| backup.check().is_ok()));
+        wipe(drill, &[0, 1, 2]);
+        drill.start(&[0, 1, 2]);
+        drill.wait(90);
+        let backup = back_up_to(drill, &archive).expect("all members are up");
+        assert!(backup.has_gaps() && backup.check().is_err(), "{:?}", backup.gaps);
+    });
+}
+
+#[test]
+fn backup_finds_each_write_with_one_node_down_in_each_region() {
+    run_regions(&[3, 3], |drill| {
+        drill.split(&[3, 4, 5], 20);
+        drill.set(3, &key("default", "cart"), "milk", Expiry::Never);
+        drill.kill(&[2, 3]);
+        drill.wait(40);
+        let archive = drill.world.empty_archive();
+        let backup = back_up_to(drill, &archive).expect("each write is on a running node");
+        // The simulator also has buckets whose writes are on one disk.
+        assert!(backup.gaps.iter().all(|gap| gap.contains("only one node")), "{:?}", backup.gaps);
+        assert_eq!(backup.contents().map(|contents| contents.objects()), Some(1));
+    });
+}
+
+#[test]
+fn restore_replaces_only_what_its_backup_supersedes() {
+    run_drill(3, 1, |drill| {
+        let keys = ["stale", "newer", "counter", "deleted"].map(|name| key("redis.0", name));
+        let [stale, newer, counter, deleted] = &keys;
+        drill.set(0, stale, "old", Expiry::Never);
+        drill.set(0, deleted, "old", Expiry::Never);
+        drill.update(0, counter, add(1), Expiry::Never);
+        drill.wait(5);
+        drill.kill(&[2]);
+        drill.wait(15);
+        drill.set(1, stale, "saved", Expiry::Never);
+        drill.set(1, newer, "saved", Expiry::Never);
+        drill.update(0, counter, add(1), Expiry::Never);
+        drill.write(0, deleted, Mutation::Delete).expect("two nodes are enough");
+        let saved = back_up(drill);
+        drill.kill(&[0, 1]);
+        drill.start(&[2]);
+        drill.wait(60);
+        drill.world.send_admin_request(2, AdminRequest::Recover);
+        drill.wait(60);
+        assert_eq!(drill.get(2, stale).as_deref(), Ok("old"));
+        drill.set(2, newer, "new", Expiry::Never);
+        let command = start_restore_at(drill, 2, &saved);
+        assert_eq!(finish(drill, &command), 1, "the deleted key is named");
+        let values = keys.each_ref().map(|key| drill.get(2, key).expect("it is healthy"));
+        assert_eq!(values, ["saved", "new", "2", "old"]);
+    });
+}
