@@ -117,7 +117,7 @@ impl Job {
             let dir = self.args.target.join(bucket_dir_name(&source.bucket));
             match export.export_bucket(source, &dir, &format!("{name}/")).await {
                 Err(failure) if !export.is_interrupted => {
-                    failed_buckets.push((name, failure.cause().to_owned()))
+                    failed_buckets.push((name, failure.cause().to_owned()));
                 }
                 result => result?,
             }

@@ -144,8 +144,10 @@ impl Export<'_> {
         if outcome.is_ok() && self.extent == Extent::Complete && survey.is_complete() {
             self.remove_erased(&writer, &mut survey, key_prefix);
         }
-        // Write the manifest even after a failure, for the files written so far.
-        writer.dir.write_metadata(manifest::MANIFEST_FILE, survey.manifest.encode()).await?;
+        // After a failure, only the appended lines have the files that were being written.
+        if outcome.is_ok() {
+            writer.dir.write_metadata(manifest::MANIFEST_FILE, survey.manifest.encode()).await?;
+        }
         writer.dir.close(outcome.is_ok()).await?;
         outcome
     }

@@ -24,6 +24,7 @@ use crate::{Db, Error};
 
 /// A row from a removed node's objects or hints.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own about the row")]
 pub struct RescuedRow {
     pub state: ObjectState,
     /// The collection round of the row's partition on that node.

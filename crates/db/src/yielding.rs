@@ -47,6 +47,17 @@ impl Db<'_> {
     }
 }
 
+/// Limits the stamp of a put that has waited. One that yields keeps its conditions.
+pub(crate) fn limit(precedence: Precedence, max: Stamp) -> Precedence {
+    match precedence {
+        Precedence::Yielding(since) => Precedence::Yielding(since.min(max)),
+        Precedence::Exclusive(since) => Precedence::Exclusive(since.min(max)),
+        Precedence::Newest | Precedence::AboveSeen | Precedence::AtMost(_) => {
+            Precedence::AtMost(max)
+        }
+    }
+}
+
 /// Gives all puts the precedence [`Precedence::Yielding`], or [`Precedence::Exclusive`].
 struct Yielding<'a> {
     node: &'a dyn Node,
@@ -95,5 +106,20 @@ impl Node for Yielding<'_> {
 
     fn instant(&self) -> Instant {
         self.node.instant()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn put_that_has_waited_still_yields() {
+        let [early, late] = [1, 2].map(Stamp::from_bits);
+        for yielding in [Precedence::Yielding, Precedence::Exclusive] {
+            assert_eq!(limit(yielding(early), late), yielding(early));
+            assert_eq!(limit(yielding(late), early), yielding(early));
+        }
+        assert_eq!(limit(Precedence::Newest, late), Precedence::AtMost(late));
     }
 }

@@ -43,7 +43,8 @@ use crate::failure::Failure;
 use crate::keys::format_key;
 use crate::progress::Progress;
 use crate::writer::collection::{
-    differences, into_members, is_one_request, is_typed, of_same_kind,
+    differences, into_members, is_collection, is_one_request, is_typed, of_same_kind,
+    outlasts_update,
 };
 use crate::writer::compare::{hash, strong_version};
 use crate::writer::creation::{Creation, create};
@@ -318,7 +319,16 @@ impl<'a> Importer<'a> {
             }
         };
         match self.writer.read_back(name, target.read_quorum, source, context.as_ref()).await {
-            Ok(stored) => set(intent.settled(&source.values, &stored))?,
+            Ok(stored) => {
+                set(intent.settled(&source.values, &stored))?;
+                // Members are written without a condition, so only the result shows another writer.
+                let is_mixed = change.found.values.iter().any(is_collection)
+                    && !stored.is_empty()
+                    && !intent.owns(&stored);
+                if is_mixed && self.options.mode != Mode::Overwrite {
+                    return Err(conflict_error(name.key, Conflict::Mixed));
+                }
+            }
             // It is stored, and the next import recognises it by its values.
             Err(_) => set(intent.leaving(&source.values))?,
         }
@@ -353,8 +363,8 @@ impl<'a> Importer<'a> {
                 };
             }
             ([value], []) => return Box::pin(self.create_typed(change, value)).await,
-            ([value], [old]) => {
-                // A put would also remove the members that others are adding.
+            // A put would also remove the members that others are adding.
+            ([value], [old]) if outlasts_update(old, self.writer.cluster().now()) => {
                 if let Some((container, members, new)) = of_same_kind(old, value) {
                     self.writer
                         .update(name, &differences(container, members, &into_members(new)))

@@ -182,11 +182,13 @@ impl<T, R> Gatherer<T, R> {
         match pipeline.in_slot(request).await {
             // A task is gone only if its whole pipeline is.
             Ok(replies) => {
-                std::iter::zip(senders, replies).for_each(|(to, reply)| _ = to.send(reply))
+                std::iter::zip(senders, replies).for_each(|(to, reply)| _ = to.send(reply));
             }
             Err(error) => {
                 senders.extend(batch.lock().operations.drain(..).map(|(_, sender)| sender));
-                senders.into_iter().for_each(|to| _ = to.send(Err(error.clone())));
+                for sender in senders {
+                    _ = sender.send(Err(error.clone()));
+                }
             }
         }
     }

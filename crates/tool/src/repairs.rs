@@ -26,9 +26,6 @@ const DEFAULT_WRITE_QUORUM: usize = 2;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const EXPORT_ADVICE: &str =
     "once `stator verify` succeeds, run it again; --partial exports what can be found now";
-const LOST: &str = "the objects of partitions that all owners had lost";
-const LOSS_ADVICE: &str =
-    "restore them or decide to do without, and run `stator cluster acknowledge-loss`";
 const SKIP_ADVICE: &str = "once `stator verify` succeeds, run the copy again with --skip-repairs";
 
 /// Returns once a read quorum finds every earlier write that a running member has. The output names the other members.
@@ -36,9 +33,6 @@ pub(crate) async fn wait(
     client: &Remote,
     progress: &impl Progress,
 ) -> Result<BTreeSet<String>, Failure> {
-    if has_lost_partitions(client).await? {
-        return Err(Failure::new(format!("the copy may lack {LOST}")).with_advice(LOSS_ADVICE));
-    }
     let mut down = down_members(client).await?;
     loop {
         wait_for_members(client, progress).await?;
@@ -47,9 +41,16 @@ pub(crate) async fn wait(
         }
         let before = std::mem::replace(&mut down, down_members(client).await?);
         // A member that has returned meanwhile may have hints.
-        if before.is_subset(&down) {
-            return Ok(down);
+        if !before.is_subset(&down) {
+            continue;
         }
+        // The nodes report a loss only once their repairs have ended.
+        if has_lost_partitions(client).await? {
+            return Err(Failure::new(
+                "the result may lack the objects of partitions that all owners had lost: restore them or decide to do without, and run `stator cluster acknowledge-loss`",
+            ));
+        }
+        return Ok(down);
     }
 }
 
@@ -128,12 +129,6 @@ pub async fn wait_for_export(
     is_weak: bool,
     progress: &impl Progress,
 ) -> Result<(), Failure> {
-    if has_lost_partitions(client).await? {
-        return Err(Failure::new(format!("nothing was exported, since it could lack {LOST}"))
-            .with_advice(format!(
-                "{LOSS_ADVICE}; --partial exports what is left, and deletes no file"
-            )));
-    }
     let write_quorum = if is_weak { 1 } else { DEFAULT_WRITE_QUORUM };
     let gap = match wait_until_caught_up(client, progress).await {
         Coverage::Behind => "writes of other regions, since this one lags behind".to_owned(),

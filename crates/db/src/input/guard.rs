@@ -26,6 +26,7 @@ use super::InputAge;
 use super::conflict::{Cutoffs, Effect, Verdict};
 use crate::bulk_delete::{is_time_in_doubt, stamp_cutoff};
 use crate::db::PROBE_SHARE;
+use crate::yielding;
 
 /// A write that ends within this time of the last reply needs no record, since [`Cutoffs`] allow for it.
 const UNRECORDED_TIME: Duration = Duration::from_millis(100);
@@ -363,7 +364,7 @@ impl InputGuard {
         let timeout_end = cutoff(connection, since.after(timeout));
         let Cutoffs { known_deletes, arrived, .. } = cutoffs(connection, &put.key);
         let max_stamp = timeout_end.max(known_deletes).max(arrived).max(seen).next();
-        put.precedence = Precedence::AtMost(max_stamp);
+        put.precedence = yielding::limit(put.precedence, max_stamp);
         max_stamp
     }
 

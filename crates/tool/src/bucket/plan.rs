@@ -63,11 +63,11 @@ impl RestorePlan<'_> {
         let description = self.describe(settings);
         match cluster.retry(|| cluster.set_bucket(self.name, settings)).await {
             Ok(()) if self.current.exists() => {
-                differences.warnings.push(format!("set {description}, as it was saved"))
+                differences.warnings.push(format!("set {description}, as it was saved"));
             }
             Ok(()) => {}
             Err(error) if self.current.exists() => {
-                differences.errors.push(format!("can't set {description}: {error}"))
+                differences.errors.push(format!("can't set {description}: {error}"));
             }
             Err(error) => {
                 return Err(Failure::new(format!("can't set {description}: {error}")).with_advice(

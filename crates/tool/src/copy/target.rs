@@ -1,23 +1,18 @@
 //! Applies one key's state to the target.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use stator_client::types::Update;
-use stator_client::{
-    ClientError, Conditions, Context, Expiry, ObjectName, StoredObject, StoredValue,
-};
+use stator_client::{ClientError, Conditions, Context, ObjectName, StoredObject, StoredValue};
 use stator_core::object::BucketName;
 
 use super::decision::{Decision, decide, write_time};
 use super::journal::Entry;
 use crate::cluster::Remote;
-use crate::writer::collection::{differences, into_members, of_same_kind};
+use crate::writer::collection::{differences, into_members, of_same_kind, outlasts_update};
 use crate::writer::compare::strong_version;
 use crate::writer::{Conditional, Marking, NewValues, Writer};
-
-/// A collection that expires sooner than this is replaced, instead of updated member by member.
-const MIN_REMAINING_LIFETIME: Duration = Duration::from_mins(1);
 
 /// A state of the source, with the copy's record of its key.
 pub(super) struct KeyChange {
@@ -115,8 +110,7 @@ impl Target {
     /// for a moment. But it needs no read, so it remains the choice if the target's `r` could miss a member.
     fn member_updates(&self, new: &[StoredValue], old: &[StoredValue]) -> Option<Vec<Update>> {
         let ([old], [new], None) = (old, new, self.read_quorum) else { return None };
-        // If the old value expired during the updates, the unchanged members would be gone.
-        if matches!(old.expiry, Expiry::At(at) if at < self.client.now() + MIN_REMAINING_LIFETIME) {
+        if !outlasts_update(old, self.client.now()) {
             return None;
         }
         let (container, old, new) = of_same_kind(old, new)?;

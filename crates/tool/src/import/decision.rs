@@ -43,6 +43,10 @@ pub(super) enum Conflict {
         "is missing, and an interrupted import may have stored it before it was deleted (--add stores it)"
     )]
     MaybeDeleted,
+    #[error(
+        "was changed or deleted while its members were being written, and may have only some: check it"
+    )]
+    Mixed,
 }
 
 /// What is known about one key.

@@ -49,12 +49,10 @@ impl Found {
         let bucket = Bucket::discover(cluster, name).await?;
         let id = cluster.retry(|| cluster.cluster_id()).await?;
         let id = id.unwrap_or_else(|| cluster.endpoint().to_string());
-        let is_empty = match bucket.exists() {
-            false => Some(true),
-            true => match cluster.is_empty(name).await {
-                Err(error) if is_denied(&error) => None,
-                result => Some(result?),
-            },
+        let listing = if bucket.exists() { cluster.is_empty(name).await } else { Ok(true) };
+        let is_empty = match listing {
+            Err(error) if is_denied(&error) => None,
+            result => Some(result?),
         };
         Ok(Self {
             id: hash(&[id.as_bytes(), name]),
@@ -188,7 +186,7 @@ async fn lock(
                 return Err(Failure::new(busy).with_advice("run this one again when it has ended"));
             }
             Ok(None) if std::mem::take(&mut is_first) => {
-                progress.note(&format!("waiting, since {busy}"))
+                progress.note(&format!("waiting, since {busy}"));
             }
             Ok(None) => cluster.sleep(LOCK_POLL_INTERVAL).await,
             Err(cause) => return Ok(Err(cause)),

@@ -1,14 +1,20 @@
 //! Splits a set or a map, or the changes to one, into parts that each fit into a request.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use stator_client::StoredValue;
 use stator_client::types::{Document, Kind, Update, json};
+use stator_client::{Expiry, StoredValue};
 use stator_core::object::Container;
 
 /// The maximum size of the members sent in one request.
 pub(crate) const PART_BYTES: usize = 64 << 10;
+
+/// Whether a collection can be changed member by member. If it expired meanwhile, its unchanged members would be gone.
+pub(crate) fn outlasts_update(value: &StoredValue, now: SystemTime) -> bool {
+    !matches!(value.expiry, Expiry::At(at) if at < now + Duration::from_mins(1))
+}
 
 pub(crate) fn is_typed(value: &StoredValue) -> bool {
     value.content_type.as_deref() == Some(json::MEDIA_TYPE)

@@ -1,7 +1,7 @@
 //! An import undoes no write of an application, and a backup never claims more than it has.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use stator_client::StoredValue;
 use stator_core::membership::admin::AdminRequest;
@@ -221,5 +221,33 @@ fn restore_replaces_only_what_its_backup_supersedes() {
         assert_eq!(finish(drill, &command), 1, "the deleted key is named");
         let values = keys.each_ref().map(|key| drill.get(2, key).expect("it is healthy"));
         assert_eq!(values, ["saved", "new", "2", "old"]);
+    });
+}
+
+#[test]
+fn import_keeps_all_members_of_a_set_that_expires_meanwhile() {
+    run_drill(3, 1, |drill| {
+        for millis in (0..40).step_by(2) {
+            let bucket = format!("imported-{millis}").leak();
+            let journal = ImportJournal::default();
+            let end = drill.in_seconds(5).as_millis();
+            let expiry = stator_client::Expiry::At(UNIX_EPOCH + Duration::from_millis(end));
+            let old = object(bucket, "key", StoredValue { expiry, ..set(r#"["a","b"]"#) });
+            let command = start_import(drill, vec![old], (&journal, Mode::Report));
+            finish(drill, &command).expect("the cluster is healthy");
+            drill.advance(Duration::from_millis(end - drill.in_seconds(0).as_millis() - millis));
+            let new = object(bucket, "key", set(r#"["a","c"]"#));
+            let command = start_import(drill, vec![new], (&journal, Mode::Report));
+            assert!(
+                finish(drill, &command).is_ok_and(|totals| totals.check().is_ok()),
+                "{millis} ms"
+            );
+            drill.wait(1);
+            assert_eq!(
+                drill.get(2, &key(bucket, "key")).as_deref(),
+                Ok(r#"["a","c"]"#),
+                "{millis} ms"
+            );
+        }
     });
 }

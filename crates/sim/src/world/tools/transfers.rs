@@ -102,7 +102,7 @@ pub(super) async fn import_twice(episode: &Episode) -> Option<()> {
             .await?
             .check()
     };
-    let (_, imported_at) = episode.until_success(None, tool).await?;
+    let ((), imported_at) = episode.until_success(None, tool).await?;
     if drop_state.get() == BucketDrop::Unknown {
         return None;
     }
