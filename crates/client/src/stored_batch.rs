@@ -13,7 +13,7 @@ use stator_core::object::BucketName;
 
 use crate::error::ClientError;
 use crate::human;
-use crate::object::{Context, whole_seconds};
+use crate::object::{Context, ObjectName, whole_seconds};
 use crate::outcome::Effect;
 use crate::path::encode;
 use crate::problem::Problem;
@@ -23,6 +23,7 @@ use crate::transport::{Call, Client};
 
 /// One write of [`Client::store_batch`].
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct StoredPut {
     /// The bucket.
     pub bucket: Bytes,
@@ -80,6 +81,20 @@ struct Line<'a> {
     siblings: Vec<Version>,
     #[serde(borrow)]
     problem: Option<&'a RawValue>,
+}
+
+impl StoredPut {
+    /// A put without a context or conditions.
+    pub fn new(name: ObjectName<'_>, value: StoredValue) -> Self {
+        Self {
+            bucket: Bytes::copy_from_slice(name.bucket),
+            key: Bytes::copy_from_slice(name.key),
+            value,
+            context: None,
+            conditions: Conditions::default(),
+            yielding: None,
+        }
+    }
 }
 
 impl Line<'_> {

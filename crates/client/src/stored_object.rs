@@ -65,6 +65,7 @@ pub enum Expiry {
 
 /// One read of [`Client::get_stored_batch`].
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct StoredGet {
     /// The bucket.
     pub bucket: Bytes,
@@ -87,11 +88,19 @@ impl StoredGet {
 
 /// What a tool's put leaves to the writes of others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Yield {
     /// It loses to the writes of this period.
     pub period: Duration,
     /// It fails with `412` if it meets a version that its context doesn't cover.
     pub is_exclusive: bool,
+}
+
+impl Yield {
+    /// Gives way to the writes of `period`.
+    pub const fn new(period: Duration, is_exclusive: bool) -> Self {
+        Self { period, is_exclusive }
+    }
 }
 
 #[derive(Deserialize)]

@@ -67,7 +67,7 @@ impl Horizon {
     }
 
     pub fn to_yield(self, host: &dyn Host) -> stator_client::Yield {
-        stator_client::Yield { period: self.age(host), is_exclusive: self.is_exclusive }
+        stator_client::Yield::new(self.age(host), self.is_exclusive)
     }
 
     pub fn age(self, host: &dyn Host) -> Duration {

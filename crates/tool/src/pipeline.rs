@@ -99,9 +99,9 @@ impl Pipeline {
             return None;
         }
         let send = async |puts: Vec<(StoredPut, Option<Horizon>)>| {
-            let with_period = |(put, since): (_, Option<Horizon>)| StoredPut {
-                yielding: since.map(|since| since.to_yield(&*self.cluster)),
-                ..put
+            let with_period = |(mut put, since): (StoredPut, Option<Horizon>)| {
+                put.yielding = since.map(|since| since.to_yield(&*self.cluster));
+                put
             };
             self.cluster.put_many(&puts.into_iter().map(with_period).collect::<Vec<_>>()).await
         };

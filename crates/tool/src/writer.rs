@@ -326,7 +326,8 @@ impl Writer {
         value: &StoredValue,
         context: Option<&Context>,
     ) -> Reply<Option<Context>> {
-        let put = StoredPut { context: context.cloned(), ..stored_put(name, value) };
+        let mut put = StoredPut::new(name, value.clone());
+        put.context = context.cloned();
         let result = match self.pipeline.put(put, self.yields_since).await {
             Some(result) => result,
             None => self.request(|| self.cluster.put(name, value, context)).await,
@@ -344,11 +345,12 @@ impl Writer {
         value: Option<&StoredValue>,
         conditions: Conditions,
     ) -> Reply<Conditional> {
-        if let Some(value) = value
-            && let put = (StoredPut { conditions, ..stored_put(name, value) })
-            && let Some(result) = self.pipeline.put(put, None).await
-        {
-            return result.map(|_| Conditional::Done);
+        if let Some(value) = value {
+            let mut put = StoredPut::new(name, value.clone());
+            put.conditions = conditions;
+            if let Some(result) = self.pipeline.put(put, None).await {
+                return result.map(|_| Conditional::Done);
+            }
         }
         match self.request(|| self.cluster.write_if(name, value, conditions)).await {
             Ok(Decided::Done { .. }) => Ok(Conditional::Done),
@@ -358,17 +360,6 @@ impl Writer {
             }
             Err(error) => Err(error),
         }
-    }
-}
-
-fn stored_put(name: ObjectName<'_>, value: &StoredValue) -> StoredPut {
-    StoredPut {
-        bucket: Bytes::copy_from_slice(name.bucket),
-        key: Bytes::copy_from_slice(name.key),
-        value: value.clone(),
-        context: None,
-        conditions: Conditions::default(),
-        yielding: None,
     }
 }
 

@@ -53,6 +53,8 @@ impl ChaosCluster {
         let node = self.node(index);
         node.kill();
         node.lose_store();
+        // One bucket has a single replica. The command refuses if the node had none of its partitions.
+        node.cli(&["accept-loss", "--data", node.data.to_str().expect("a plain path")]);
         node.start(&[]);
         self.wait_up();
     }

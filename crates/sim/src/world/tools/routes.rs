@@ -54,7 +54,7 @@ impl Connection {
     ) -> Reply<MutationOutcome> {
         let yielding = self.yields_since.map(|since| since.to_yield(self));
         let write = move |node: SimulatedNode, key| async move {
-            let Some(stator_client::Yield { period, is_exclusive }) = yielding else {
+            let Some(stator_client::Yield { period, is_exclusive, .. }) = yielding else {
                 return node.db().write(key, mutation, preconditions).await.map(Some);
             };
             let yielding = stator_db::Yield { period, is_exclusive };
