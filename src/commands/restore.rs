@@ -107,8 +107,9 @@ pub(super) async fn run(mut args: RestoreArgs) -> CommandResult {
     result?;
     if args.at != Some(time) {
         backup.check().map_err(|failure| {
-            failure
-                .with_advice(format!("all that it has is restored; --at {time} accepts its gaps"))
+            failure.with_advice(format!(
+                "its objects were restored; to accept its gaps, add --at {time}"
+            ))
         })?;
     }
     Ok(Exit::Success)

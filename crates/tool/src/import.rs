@@ -442,7 +442,7 @@ impl<'a> Importer<'a> {
             if !entry.owns(&found.values) {
                 return Ok(None);
             }
-            // The user is told to delete it, which must not keep out a key that Redis creates again.
+            // We advise deleting this key. If Redis creates it again, that delete must not block its import.
             target.set(&mut slot, Entry { expires_at: 0, ..entry })?;
             Ok::<_, Failure>(Some(key))
         };

@@ -118,7 +118,7 @@ impl RestorePlan<'_> {
         }
     }
 
-    /// The same for a bucket that exists.
+    /// Returns the saved properties that an existing bucket should get, and reports those that it keeps.
     fn changes(&self, overrides: BucketSettings, differences: &mut Differences) -> BucketSettings {
         let name = format_key(self.name);
         let mut wanted = self.defaults.overrides(&Bucket::default());
