@@ -113,13 +113,16 @@ pub enum FeedError {
 /// Identifies the purpose of an operation. The caller passes it back with the response.
 #[derive(Clone, Debug)]
 pub enum OperationTag {
-    Page(Source),
+    /// A page of the log of a node's shard.
+    Log(NodeId, u8),
+    /// One of the listings that make up the scan's page.
+    Listing(usize),
     Get(ObjectKey),
 }
 
 /// Where keys come from. Each source works on one page at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Source {
+enum Source {
     /// The log of a node's shard.
     Log(NodeId, u8),
     Scan,
@@ -232,7 +235,7 @@ impl Reader {
         // event.
         if self.logs.all_polled() {
             self.report_position(now);
-            operations.extend(self.scan.next_request(now, &self.spec, ring.partitions));
+            self.scan.request_page(now, &self.spec, ring.partitions, &mut operations);
             self.gets.start_gets(&mut operations);
         }
         if now >= self.polls_paused_until || self.scan.is_done() {
@@ -246,16 +249,11 @@ impl Reader {
     }
 
     pub fn on_response(&mut self, now: Instant, tag: OperationTag, response: ClientResult) {
-        if let (OperationTag::Page(Source::Scan) | OperationTag::Get(_), Err(error)) =
-            (&tag, &response)
-        {
+        if let (OperationTag::Listing(_) | OperationTag::Get(_), Err(error)) = (&tag, &response) {
             self.last_error = Some(error.clone());
         }
         match (tag, response) {
-            (
-                OperationTag::Page(source @ Source::Log(node, shard)),
-                Ok(Response::Changes(page)),
-            ) => {
+            (OperationTag::Log(node, shard), Ok(Response::Changes(page))) => {
                 let bucket = &self.spec.bucket;
                 if let Some((keys, partitions)) = self.logs.on_page(now, node, shard, bucket, *page)
                 {
@@ -263,22 +261,22 @@ impl Reader {
                     if self.spec.may_resume {
                         self.scan.add(partitions);
                     }
-                    self.gets.add(source, keys);
+                    self.gets.add(Source::Log(node, shard), keys);
                 }
             }
-            (OperationTag::Page(Source::Log(node, shard)), Err(RequestError::Overloaded)) => {
+            (OperationTag::Log(node, shard), Err(RequestError::Overloaded)) => {
                 self.logs.on_overloaded(now, node, shard);
             }
-            (OperationTag::Page(Source::Log(node, shard)), _) => {
+            (OperationTag::Log(node, shard), _) => {
                 self.logs.on_failure(now, node, shard);
             }
-            (OperationTag::Page(Source::Scan), Ok(Response::List(page))) => {
-                self.gets.add(Source::Scan, self.scan.on_page(page, &self.spec));
-            }
-            (OperationTag::Page(Source::Scan), response) => {
-                self.scan.on_failure(now);
+            (OperationTag::Listing(index), response) => {
                 if matches!(response, Err(RequestError::Overloaded)) {
                     self.polls_paused_until = now.after(OVERLOAD_PAUSE);
+                }
+                let page = if let Ok(Response::List(page)) = response { Some(page) } else { None };
+                if let Some(keys) = self.scan.on_listing(now, index, page, &self.spec) {
+                    self.gets.add(Source::Scan, keys);
                 }
             }
             (OperationTag::Get(key), Ok(Response::Get(response))) => {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::gets::Claim;
 use super::position::{Coverage, LogsPosition, NodePosition};
-use super::{FeedError, FeedSpec, OperationTag, Source};
+use super::{FeedError, FeedSpec, OperationTag};
 use crate::identity::NodeId;
 use crate::object::{BucketName, ObjectKey};
 use crate::protocol::changes::{ChangeEntry, ChangesPage, ChangesRequest, Checkpoint, Offset};
@@ -305,7 +305,7 @@ impl Logs {
                         may_resume,
                     };
                     operations.push((
-                        OperationTag::Page(Source::Log(id, shard)),
+                        OperationTag::Log(id, shard),
                         Operation::Changes(Box::new(request)),
                     ));
                 }

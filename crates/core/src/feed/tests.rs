@@ -270,15 +270,16 @@ fn position_hides_tokens_of_unwatched_keys() {
     let partitions = PartitionCount::new(4).expect("a power of two");
     let (now, spec) = (Instant::default(), spec("mine/"));
     let mut scan = Scan::full(partitions);
-    scan.next_request(now, &spec, partitions).expect("the first page");
+    scan.request_page(now, &spec, partitions, &mut Vec::new());
     let unwatched = ListPosition(Bytes::from_static(&[0x17; 24]));
-    scan.on_page(ListPage { next: Some(unwatched.clone()), ..ListPage::default() }, &spec);
+    let page = ListPage { next: Some(unwatched.clone()), ..ListPage::default() };
+    scan.on_listing(now, 0, Some(page), &spec);
     scan.finish_page(now, None);
     let rounded = ListPosition::before(crate::token::Token::new(0x10 << 120));
     assert_eq!(scan.position().current, Some((Partition::new(0), rounded)));
-    let Some((_, Operation::List(next))) = scan.next_request(now, &spec, partitions) else {
-        panic!("no second page")
-    };
+    let mut operations = Vec::new();
+    scan.request_page(now, &spec, partitions, &mut operations);
+    let (_, Operation::List(next)) = operations.remove(0) else { panic!("no second page") };
     assert_eq!(next.after, Some(unwatched), "the scan itself reads nothing twice");
 }
 
@@ -299,4 +300,62 @@ fn polls_make_room_for_refused_scan() {
         }
     }
     assert!(reader.scan.is_done());
+}
+
+/// Fails some listings and reads, and resumes from the position after each step, as a client may.
+#[test]
+fn scan_that_spans_partitions_skips_no_key() {
+    let partitions = PartitionCount::new(64).expect("a power of two");
+    let spec = spec("");
+    let entry = |number: u32| {
+        let key = ObjectKey::from_names("carts", number.to_string()).expect("a name");
+        let position = ListPosition(key.store_key().as_bytes().clone());
+        ListEntry { position, key, outline: state(1), bytes: 0, is_emptied: false }
+    };
+    let mut entries: Vec<_> = (0..150).map(entry).collect();
+    entries.sort_by(|a, b| a.position.cmp(&b.position));
+    let list = |request: &crate::protocol::request::ListRequest| {
+        let mut rest = entries.iter().filter(|entry| {
+            partitions.partition_of(entry.key.token()) == request.partition
+                && request.after.as_ref().is_none_or(|after| entry.position > *after)
+        });
+        let entries: Vec<_> = rest.by_ref().take(4).cloned().collect();
+        let next = rest.next().and(entries.last()).map(|last| last.position.clone());
+        ListPage { entries, next, ..ListPage::default() }
+    };
+    for period in [3, 7, 11, 1000] {
+        let mut scan = Scan::full(partitions);
+        let mut delivered = BTreeSet::new();
+        let mut widest = 0;
+        let mut events = 0_usize;
+        let mut is_due = |period| {
+            events += 1;
+            events.is_multiple_of(period)
+        };
+        for now in (0..2000).map(|second| Instant::from_micros(second * 1_000_000)) {
+            let mut operations = Vec::new();
+            scan.request_page(now, &spec, partitions, &mut operations);
+            widest = widest.max(operations.len());
+            if is_due(5 * period + 1) {
+                scan = Scan::resume(scan.position());
+                continue;
+            }
+            let mut claims = None;
+            for (tag, operation) in operations.into_iter().rev() {
+                let (OperationTag::Listing(index), Operation::List(request)) = (tag, operation)
+                else {
+                    panic!("a scan only lists")
+                };
+                let page = (!is_due(period * period)).then(|| list(&request));
+                claims = scan.on_listing(now, index, page, &spec);
+            }
+            let Some(claims) = claims else { continue };
+            let unread = claims.iter().position(|_| is_due(period));
+            let read = &claims[..unread.unwrap_or(claims.len())];
+            delivered.extend(read.iter().map(|(key, _)| key.clone()));
+            scan.finish_page(now, unread.map(|index| claims[index].1.offset));
+        }
+        assert!(scan.is_done() && widest > 1, "period {period}");
+        assert_eq!(delivered.len(), entries.len(), "period {period}");
+    }
 }
