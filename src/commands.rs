@@ -40,29 +40,34 @@ pub(crate) fn run(cli: Cli) -> CommandResult {
             anstream::eprintln!("warning: unknown variable {name} (did you mean {suggestion}?)");
         }
     }
-    // These commands print only a report, so a closed stdout must not abort them. An export to stdout uses a
-    // separate writer for its data.
-    if matches!(
+    let is_tool = matches!(
         cli.command,
         Command::Import(_)
             | Command::Export(_)
             | Command::Backup(_)
             | Command::Restore(_)
             | Command::Bucket(BucketCommand::Copy(_))
-            | Command::AcceptLoss { .. }
-            | Command::DeclareRestore { .. }
-            | Command::Verify(_)
-            | Command::Cluster(ClusterCommand::SafeToStop { .. })
-    ) {
+    );
+    // These commands print only a report, so a closed stdout must not abort them. An export to stdout uses a
+    // separate writer for its data.
+    if is_tool
+        || matches!(
+            cli.command,
+            Command::AcceptLoss { .. }
+                | Command::DeclareRestore { .. }
+                | Command::Verify(_)
+                | Command::Cluster(ClusterCommand::SafeToStop { .. })
+        )
+    {
         output::ignore_broken_pipe();
     }
     if let Some(target) = private_target(&cli.command) {
         private_files::restrict_umask(&target);
     }
     #[cfg(target_os = "linux")]
-    if matches!(cli.command, Command::Backup(_)) {
-        // Zeroing a huge page can occupy a CPU for milliseconds in a VM, which would stall a node on the same
-        // machine.
+    if is_tool {
+        // Zeroing a huge page can occupy a CPU for milliseconds in a VM. That would stall a node on the same
+        // machine, and take longer than a small job.
         let _ = rustix::thread::disable_transparent_huge_pages(true);
     }
     let mut builder = match cli.command {

@@ -65,8 +65,7 @@ impl Lines {
 
     /// Takes the next complete line from the buffer, if any.
     pub(crate) fn take(&mut self) -> Option<BytesMut> {
-        while let Some(end) = self.unread[self.scanned_len..].iter().position(|&byte| byte == b'\n')
-        {
+        while let Some(end) = memchr::memchr(b'\n', &self.unread[self.scanned_len..]) {
             let line = self.unread.split_to(std::mem::take(&mut self.scanned_len) + end + 1);
             if line == END_LINE {
                 self.awaits_end_mark = false;

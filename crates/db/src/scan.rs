@@ -17,7 +17,7 @@ pub(crate) use self::resolve::resolve;
 use crate::{Db, Error};
 
 /// The maximum number of partitions queried for one page.
-const MAX_FANOUT: u32 = 32;
+const MAX_FANOUT: u32 = 64;
 /// The maximum factor by which the fanout grows from one page to the next.
 const FANOUT_GROWTH: u32 = 4;
 

@@ -20,6 +20,8 @@ use tokio::sync::oneshot;
 use super::interrupted;
 use crate::line;
 
+const FILE_BUFFER_BYTES: usize = 64 << 10;
+
 /// Counts of the listed keys, by outcome.
 #[derive(Default, Serialize)]
 pub struct Totals {
@@ -94,7 +96,8 @@ impl Target {
         // Use the usual permissions for a new file, subject to the umask.
         builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o666));
         let file = builder.tempfile_in(dir.unwrap_or(Path::new(".")));
-        Ok(Self::File(BufWriter::new(file.map_err(|error| path_error(path, &error))?)))
+        let file = file.map_err(|error| path_error(path, &error))?;
+        Ok(Self::File(BufWriter::with_capacity(FILE_BUFFER_BYTES, file)))
     }
 
     fn write(&mut self, line: &[u8]) -> Result<(), Failure> {

@@ -155,7 +155,13 @@ where
         }
         other => Some(other),
     };
-    let items = stream::poll_fn(|context| receiver.poll_recv(context)).take_until(halted);
+    // Taken one by one, each item would wake the reader's thread.
+    let chunks = stream::poll_fn(|context| {
+        let mut chunk = Vec::new();
+        let count = receiver.poll_recv_many(context, &mut chunk, MAX_QUEUED_ITEMS);
+        count.map(|count| (count > 0).then_some(chunk))
+    });
+    let items = chunks.flat_map(stream::iter).take_until(halted);
     let tasks = items.filter_map(prepare).map(|item| process(destination, item));
     let mut ledger = Ledger { totals: Totals::default(), progress, warnings: HashMap::new() };
     let mut events = pin!(pipeline::run(tasks, jobs));

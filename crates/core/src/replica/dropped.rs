@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use super::listing::wants_bucket;
 use super::read::OldState;
+use super::rows::wants_bucket;
 use super::{Replica, Unreadable, WriteCause};
 use crate::encoded::EncodedState;
 use crate::lifecycle::Lifecycles;

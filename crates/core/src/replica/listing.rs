@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::changes::fingerprint;
 use super::key_index::{IndexEntry, IndexReader, Order, is_key_of};
 use super::lost::{may_be_key_of, member_range};
-use super::rows::{Row, RowPage, Rows};
+use super::rows::{Row, RowPage, Rows, wants_bucket};
 use super::{Replica, ReplicaLimits, StoreKey, Unreadable};
 use crate::encoded::EncodedState;
 use crate::object::{BucketName, Generation, Key, ObjectKey};
@@ -20,7 +20,7 @@ use crate::protocol::request::{
     Evidence, ListEntry, ListPage, ListPosition, ListRequest, MemberListing,
 };
 use crate::protocol::snapshot::{EncodedRow, MAX_SNAPSHOT_BYTES, MAX_SNAPSHOT_ROWS};
-use crate::protocol::store::{KeyRange, PAGE_BYTES, ReadStore, RowSummary};
+use crate::protocol::store::{KeyRange, ReadStore};
 use crate::token::{Partition, PartitionCount, Token};
 use crate::types::Head;
 
@@ -76,10 +76,9 @@ impl Replica {
         if self.is_bucket_empty(request.partition, &request.bucket) {
             return Ok(ListPage { evidence: Some(evidence), ..ListPage::default() });
         }
-        let (limit, wants_value) = (self.limits.page_rows, wants_bucket(&request.bucket));
         let scan = match self.sparse_rows(partitions, request, range, store, out)? {
             Some(scan) => scan,
-            None => self.rows(store).read_filtered(range, limit, PAGE_BYTES, &wants_value)?,
+            None => self.rows(store).read_bucket(&request.bucket, range, self.limits.page_rows)?,
         };
         self.check_undamaged(request, range, &scan, out)?;
         let mut member_bytes = BTreeMap::<_, u64>::new();
@@ -457,14 +456,6 @@ pub(super) fn listed_range(partitions: PartitionCount, request: &ListRequest) ->
     let Some(MemberListing { key, .. }) = &request.members else { return range };
     let members = member_range(Token::for_key(request.bucket.as_bytes(), key.as_bytes()));
     KeyRange { from: range.from.max(members.from), to: members.to }
-}
-
-/// Skips the large values of other buckets.
-pub(super) fn wants_bucket(bucket: &BucketName) -> impl Fn(&Bytes, Option<&RowSummary>) -> bool {
-    move |key, _| {
-        ObjectKey::from_store_key(StoreKey::from_bytes(key.clone()))
-            .is_none_or(|key| key.bucket() == bucket)
-    }
 }
 
 /// Each large value costs a disk read, and all shards build their indexes at once. A step must still end within a request's timeout.

@@ -10,7 +10,7 @@ use super::{StoreKey, Unreadable, decode_record};
 use crate::collections::KeyHasher;
 use crate::encoded::EncodedState;
 use crate::merkle::{LeafIndex, TreeSum};
-use crate::object::ObjectKey;
+use crate::object::{BucketName, ObjectKey};
 use crate::protocol::message::LeafItem;
 use crate::protocol::store::{
     FilteredPage, KeyRange, PAGE_BYTES, ReadPriority, ReadStore, RowSummary, StoreError,
@@ -62,6 +62,14 @@ impl RowPage {
         skipped.filter_map(|(key, summary)| {
             Some((ObjectKey::from_store_key(key.clone())?, summary.as_ref()?))
         })
+    }
+}
+
+/// Skips the large values of other buckets.
+pub(super) fn wants_bucket(bucket: &BucketName) -> impl Fn(&Bytes, Option<&RowSummary>) -> bool {
+    move |key, _| {
+        ObjectKey::from_store_key(StoreKey::from_bytes(key.clone()))
+            .is_none_or(|key| key.bucket() == bucket)
     }
 }
 
@@ -140,6 +148,19 @@ impl<'a> Rows<'a> {
         self.read_filtered(range, limit, max_bytes, &|_, _| true)
     }
 
+    /// Like [`Self::read_page`], but may leave out the intact rows of other buckets.
+    pub(super) fn read_bucket(
+        &self,
+        bucket: &BucketName,
+        range: &KeyRange,
+        limit: usize,
+    ) -> Result<RowPage, Unreadable> {
+        let mut page = self.scan_store(range, limit, PAGE_BYTES, &wants_bucket(bucket))?;
+        page.items
+            .retain(|item| item.value.is_err() || !StoreKey::names_other_bucket(&item.key, bucket));
+        self.overlay_buffer(range, page)
+    }
+
     /// Like [`Self::read_page_bounded`], but may skip the large values that the filter rejects.
     pub(super) fn read_filtered(
         &self,
@@ -148,6 +169,16 @@ impl<'a> Rows<'a> {
         max_bytes: usize,
         wants_value: ValueFilter<'_>,
     ) -> Result<RowPage, Unreadable> {
+        self.overlay_buffer(range, self.scan_store(range, limit, max_bytes, wants_value)?)
+    }
+
+    fn scan_store(
+        &self,
+        range: &KeyRange,
+        limit: usize,
+        max_bytes: usize,
+        wants_value: ValueFilter<'_>,
+    ) -> Result<FilteredPage, Unreadable> {
         // A damaged value keeps its summary, but must stay out of trees. Otherwise nobody would heal it.
         let is_quarantined = |key: &Bytes| {
             !self.quarantine.is_empty()
@@ -155,8 +186,9 @@ impl<'a> Rows<'a> {
         };
         let wants_value: ValueFilter<'_> =
             &|key, summary| wants_value(key, summary) || is_quarantined(key);
-        let page = self.store.scan_filtered(range, limit, max_bytes, wants_value);
-        self.overlay_buffer(range, page.map_err(Unreadable::from_error)?)
+        self.store
+            .scan_filtered(range, limit, max_bytes, wants_value)
+            .map_err(Unreadable::from_error)
     }
 
     fn overlay_buffer(&self, range: &KeyRange, page: FilteredPage) -> Result<RowPage, Unreadable> {

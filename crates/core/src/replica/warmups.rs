@@ -4,11 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::key_index::Order;
-use super::listing::{
-    SNAPSHOT_PAGE, keys_limit, listed_range, max_entries, read_unindexed, wants_bucket,
-};
+use super::listing::{SNAPSHOT_PAGE, keys_limit, listed_range, max_entries, read_unindexed};
 use super::lost::member_range;
-use super::rows::Rows;
+use super::rows::{Rows, wants_bucket};
 use super::{Replica, StoreKey};
 use crate::object::{BucketName, ObjectDigest, ObjectKey, ObjectState};
 use crate::protocol::changes::ChangesRequest;

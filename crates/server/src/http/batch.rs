@@ -44,6 +44,8 @@ pub(super) const MAX_OPERATIONS: usize = 1000;
 /// The maximum number of concurrent operations per batch.
 const MAX_CONCURRENCY: usize = 32;
 
+const MAX_JOINED_BYTES: usize = 64 << 10;
+
 /// `POST /v1/batch`.
 pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
     if request.method() != Method::POST {
@@ -95,12 +97,22 @@ fn respond(
     format: BatchFormat,
 ) -> Response {
     let outcomes = execute_all(api, operations, reservation);
-    let body = Body::from_stream(format.frame(outcomes).map(Ok::<_, std::convert::Infallible>));
+    // Each chunk costs its client a step, and often a switch of threads.
+    let chunks = format.frame(outcomes).ready_chunks(2 * MAX_CONCURRENCY).flat_map(join_if_small);
+    let body = Body::from_stream(chunks.map(Ok::<_, std::convert::Infallible>));
     let mut response = Response::new(body);
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(format.content_type()));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     response
+}
+
+/// The pieces keep their memory reserved until their copy is sent.
+fn join_if_small(pieces: Vec<Bytes>) -> impl Stream<Item = Bytes> {
+    if pieces.iter().map(Bytes::len).sum::<usize>() > MAX_JOINED_BYTES {
+        return stream::iter(pieces);
+    }
+    stream::iter(vec![with_guard(pieces.concat().into(), pieces)])
 }
 
 /// Executes the operations, and streams their outcomes in order, one per line.

@@ -18,6 +18,8 @@ use crate::log::{Change, Content, DamagedValue, Location};
 const ENTRY_OVERHEAD: usize = 140;
 /// Iterators copy this many entries at a time, so that they block the writer only briefly.
 const ENTRIES_PER_CHUNK: usize = 64;
+/// Many scans want only a few entries.
+const ENTRIES_IN_FIRST_CHUNK: usize = 8;
 const TREE_COUNT: usize = Keyspace::ALL.len() << 8;
 
 /// An ordered map with one writer and any number of readers.
@@ -147,8 +149,10 @@ impl Memtable {
     pub(crate) fn entries(self: &Arc<Self>, from: Bytes) -> Entries {
         let memtable = Arc::clone(self);
         let mut next = Some(Bound::Included(from));
+        let mut size = ENTRIES_IN_FIRST_CHUNK;
         let chunks = std::iter::from_fn(move || {
-            let chunk = memtable.chunk(next.take()?);
+            let chunk = memtable.chunk(next.take()?, size);
+            size = ENTRIES_PER_CHUNK.min(2 * size);
             next = chunk.last().map(|(key, _)| Bound::Excluded(key.clone()));
             Some(chunk)
         });
@@ -162,26 +166,31 @@ impl Memtable {
             let (end, contents) = (next.take()?, memtable.contents.read());
             let (earlier, rest) = contents.entries.split_at(tree_index(&end));
             let entries = earlier.iter().flatten().chain(rest[0].range(..Key::new(end)));
-            let chunk = copy_chunk(entries.rev());
+            let chunk = copy_chunk(entries.rev(), ENTRIES_PER_CHUNK);
             next = chunk.last().map(|(key, _)| key.clone());
             Some(chunk)
         });
         Box::new(chunks.flatten().map(Ok))
     }
 
-    fn chunk(&self, from: Bound<Bytes>) -> Vec<(Bytes, Entry)> {
+    fn chunk(&self, from: Bound<Bytes>, size: usize) -> Vec<(Bytes, Entry)> {
         let contents = self.contents.read();
         let first_tree = match &from {
             Bound::Included(key) | Bound::Excluded(key) => tree_index(key),
             Bound::Unbounded => 0,
         };
         let entries = contents.entries[first_tree].range((from.map(Key::new), Bound::Unbounded));
-        copy_chunk(entries.chain(contents.entries[first_tree + 1..].iter().flatten()))
+        copy_chunk(entries.chain(contents.entries[first_tree + 1..].iter().flatten()), size)
     }
 }
 
-fn copy_chunk<'a>(entries: impl Iterator<Item = (&'a Key, &'a Entry)>) -> Vec<(Bytes, Entry)> {
-    entries.take(ENTRIES_PER_CHUNK).map(|(key, entry)| (key.bytes.clone(), entry.clone())).collect()
+fn copy_chunk<'a>(
+    entries: impl Iterator<Item = (&'a Key, &'a Entry)>,
+    size: usize,
+) -> Vec<(Bytes, Entry)> {
+    let mut chunk = Vec::with_capacity(size);
+    chunk.extend(entries.take(size).map(|(key, entry)| (key.bytes.clone(), entry.clone())));
+    chunk
 }
 
 /// Builds a change's index entry. Copies the key and any inline value, since they may point into a much larger network
