@@ -143,6 +143,31 @@ fn tokens_increase_across_repeated_restores() {
 }
 
 #[test]
+fn export_keeps_the_files_of_objects_that_a_rollback_has_lost() {
+    let (dir, mut node) = Node::standalone(&[]);
+    let folder = dir.path().join("carts");
+    let export = |node: &Node| node.cli(&["export", "carts", folder.to_str().expect("plain")]);
+    put(&node, CART, "apple");
+    node.kill();
+    let before = copy(&node.data, "before");
+    node.start(&[]);
+    node.wait_ready();
+    put(&node, "/v1/kv/carts/bob", "pear");
+    assert_success(&export(&node));
+    roll_back(&mut node, &before);
+    assert_success(&declare_restore(&node, &["--whole-cluster"]));
+    node.start(&[]);
+    node.wait_ready();
+
+    let output = export(&node);
+    assert!(!output.status.success() && stderr(&output).contains("older copy"), "{output:?}");
+    assert!(folder.join("bob").exists());
+    assert_success(&node.cli(&["delete", "carts", "alice"]));
+    export(&node);
+    assert!(!folder.join("alice").exists(), "it was erased after the rollback");
+}
+
+#[test]
 fn total_loss_degrades_cluster_until_acknowledged() {
     let mut cluster = Cluster::with_founder_flags(2, &["--partitions", "8"]);
     assert_eq!(cluster.converge("2m"), Ok(()));

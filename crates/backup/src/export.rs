@@ -284,6 +284,7 @@ impl BucketWriter<'_> {
             blake3: Some(files::digest(&value.value)),
             bucket: self.bucket.clone(),
             origin: Some(self.source.origin.clone()),
+            last_rollback: self.source.last_rollback,
             ..Entry::new(&value, guessed_type.as_deref(), self.source.has_ttl)
         };
         if !is_same {
@@ -306,6 +307,9 @@ impl BucketWriter<'_> {
             return Err(
                 "may be from another cluster, or from before a drop of the bucket".to_owned()
             );
+        }
+        if entry.last_rollback < self.source.last_rollback {
+            return Err("may have been lost when the cluster went back to an older copy".to_owned());
         }
         let folders = || {
             relative

@@ -55,6 +55,9 @@ pub(crate) struct Entry {
     /// The cluster and the bucket's generation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) origin: Option<String>,
+    /// When that cluster had last gone back to a copy, in milliseconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) last_rollback: Option<u64>,
 }
 
 #[derive(Serialize, Deserialize)]

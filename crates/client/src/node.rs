@@ -165,6 +165,9 @@ pub struct NodeReport {
     /// When the last complete backup ended, if the node knows of one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_backup_unix_ms: Option<u64>,
+    /// When the node last went back to a copy, together with its whole cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_rollback_unix_ms: Option<u64>,
     /// What running nodes that were removed have reported to this one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leftovers: Vec<crate::LeftoversDocument>,

@@ -27,7 +27,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
 
 use crate::backup_pacer::{BackupPacer, PageSource};
-use crate::identity::LastBackup;
+use crate::identity::SavedTime;
 use crate::key_locks::{KeyGuard, KeyLocks};
 use crate::mail::MembershipMailbox;
 use crate::me::Me;
@@ -86,7 +86,8 @@ pub(crate) struct Shared {
     pub(crate) bucket_limit: Mutex<BucketLimit>,
     /// Indexed by shard.
     pub(crate) backup_pacers: Box<[BackupPacer]>,
-    pub(crate) last_backup: LastBackup,
+    pub(crate) last_backup: SavedTime,
+    pub(crate) last_rollback: SavedTime,
 }
 
 /// All of a node's counters, grouped by the thread that updates them.
@@ -394,6 +395,7 @@ impl NodeHandle {
             writes_queued: shared.writes.len() as u64,
             disk: shared.counters.shards.iter().find_map(|shard| shard.disk_space()),
             last_backup: shared.last_backup.get(),
+            last_rollback: shared.last_rollback.get(),
             apis: shared.counters.apis.read(),
             buckets: shared.counters.buckets.read(),
             writer: shared.counters.writer.read(),

@@ -36,7 +36,7 @@ use stator_core::ring::{Member, Ring, RingVersion};
 use stator_store::{file_system, retry_while_busy};
 use stator_wire::proto;
 
-pub(crate) use number::{HighestRound, LastBackup, SavedMark};
+pub(crate) use number::{HighestRound, SavedMark, SavedTime};
 pub(crate) use saver::{Saver, spawn as spawn_saver};
 
 use self::file::{FileKind, ReadError};

@@ -12,7 +12,7 @@ use stator_store::{DiskSettings, open_on_disk};
 use crate::clock::system_time;
 use crate::error::StartError;
 use crate::first_release;
-use crate::identity::{DataDir, Identity};
+use crate::identity::{DataDir, Identity, SavedTime};
 use crate::owner;
 use crate::salvage::{Loss, ownership, salvage};
 
@@ -65,6 +65,9 @@ pub fn declare_restore(path: &Path, scope: RestoreScope) -> Result<RestoreOutcom
     // Update the identity first, because a store that is newer than its identity would be refused.
     identity.skip_ahead()?;
     identity.record_restore()?;
+    SavedTime::last_rollback(data_dir.identity())
+        .set(system_time())
+        .map_err(|error| StartError::unwritable(&data_dir.identity(), error))?;
     accept(&*store, &identity, highest_version)
         .map_err(|source| StartError::Store { path: data_dir.store(), source })?;
     Ok(RestoreOutcome::Accepted)

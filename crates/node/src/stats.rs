@@ -45,6 +45,8 @@ pub struct NodeStats {
     pub disk: Option<DiskSpace>,
     /// When the last complete backup ended, if one was reported to this node. It survives restarts.
     pub last_backup: Option<WallTime>,
+    /// When this node was last declared to be restored together with its whole cluster.
+    pub last_rollback: Option<WallTime>,
     pub apis: Vec<ApiStats>,
     pub buckets: BucketStats,
     pub in_flight: u64,

@@ -36,6 +36,7 @@ pub struct Machine {
     pub is_disk_stalled: bool,
     pub clock_offset_ms: i64,
     pub last_backup: Option<WallTime>,
+    pub last_rollback: Option<WallTime>,
     /// The addresses at which other machines can connect without encryption.
     pub unencrypted: Vec<String>,
     /// The addresses at which other machines can connect.
@@ -74,6 +75,7 @@ pub fn report(
     report.data_format = Some(view.format.0);
     report.newest_data_format = Some(DataFormat::CURRENT.0);
     report.last_backup_unix_ms = machine.last_backup.map(WallTime::as_millis);
+    report.last_rollback_unix_ms = machine.last_rollback.map(WallTime::as_millis);
     report.node = document(machine, view, status, detail);
     report
 }

@@ -25,6 +25,8 @@ pub fn document(
     }
     let has_lost_partitions =
         reports.iter().flatten().any(|report| !report.lost_partitions.is_empty());
+    let last_rollback =
+        reports.iter().flatten().filter_map(|report| report.last_rollback_unix_ms).max();
     // A node whose disk hangs can't count its hints.
     let reports = reports.iter().map(|report| {
         report.as_ref().filter(|report| !report.disk_stalled).map(|report| &report.node)
@@ -33,5 +35,6 @@ pub fn document(
         cluster.members.iter().map(|member| cluster::member(member, None)).collect();
     let mut document = RepairsDocument::new(&members, reports);
     document.has_lost_partitions = has_lost_partitions;
+    document.last_rollback_unix_ms = last_rollback;
     document
 }

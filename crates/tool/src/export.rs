@@ -33,6 +33,8 @@ pub struct Source {
     pub has_ttl: bool,
     /// Identifies the cluster and the bucket's generation. Only within both does a missing object mean that it was erased.
     pub origin: String,
+    /// When the cluster last went back to a copy. An object that was exported before may be lost instead.
+    pub last_rollback: Option<u64>,
     drops: u64,
 }
 
@@ -49,9 +51,10 @@ pub async fn prepare(
         }
         None => all_buckets(cluster, extent).await?,
     };
+    let mut last_rollback = None;
     if extent == Extent::Complete {
         let is_weak = buckets.iter().any(|(_, bucket)| bucket.is_weak() && !bucket.is_strong());
-        repairs::wait_for_export(cluster, is_weak, progress).await?;
+        last_rollback = repairs::wait_for_export(cluster, is_weak, progress).await?.last_rollback;
         // The writes that have arrived meanwhile may be in new buckets.
         if selector.is_none() {
             buckets = all_buckets(cluster, extent).await?;
@@ -86,6 +89,7 @@ pub async fn prepare(
             saved,
             has_ttl: bucket.has_ttl(),
             origin: format!("{id}/{}", bucket.generation()),
+            last_rollback,
             drops: bucket.drops(),
         }
     };

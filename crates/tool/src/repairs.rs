@@ -28,16 +28,23 @@ const EXPORT_ADVICE: &str =
     "once `stator verify` succeeds, run it again; --partial exports what can be found now";
 const SKIP_ADVICE: &str = "once `stator verify` succeeds, run the copy again with --skip-repairs";
 
-/// Returns once a read quorum finds every earlier write that a running member has. The output names the other members.
-pub(crate) async fn wait(
-    client: &Remote,
-    progress: &impl Progress,
-) -> Result<BTreeSet<String>, Failure> {
+/// A cluster whose repairs have ended.
+#[derive(Debug, Default)]
+pub struct Repaired {
+    /// The members whose writes may be missing.
+    down: BTreeSet<String>,
+    /// When the whole cluster last went back to a copy, in milliseconds since 1970.
+    pub(crate) last_rollback: Option<u64>,
+}
+
+/// Returns once a read quorum finds every earlier write that a running member has.
+pub(crate) async fn wait(client: &Remote, progress: &impl Progress) -> Result<Repaired, Failure> {
     let mut down = down_members(client).await?;
     loop {
-        wait_for_members(client, progress).await?;
+        let mut final_report = wait_for_members(client, progress).await?;
         if !down.is_empty() || !down_members(client).await?.is_empty() {
             wait_for_owners(client, progress).await?;
+            final_report = None;
         }
         let before = std::mem::replace(&mut down, down_members(client).await?);
         // A member that has returned meanwhile may have hints.
@@ -45,17 +52,17 @@ pub(crate) async fn wait(
             continue;
         }
         // The nodes report a loss only once their repairs have ended.
-        if has_lost_partitions(client).await? {
+        let report = match final_report {
+            Some(report) => report,
+            None => client.retry(|| client.repairs()).await?.unwrap_or_default(),
+        };
+        if report.has_lost_partitions {
             return Err(Failure::new(
                 "the result may lack the objects of partitions that all owners had lost: restore them or decide to do without, and run `stator cluster acknowledge-loss`",
             ));
         }
-        return Ok(down);
+        return Ok(Repaired { down, last_rollback: report.last_rollback_unix_ms });
     }
-}
-
-async fn has_lost_partitions(client: &Remote) -> Result<bool, ClientError> {
-    Ok(client.retry(|| client.repairs()).await?.is_some_and(|repairs| repairs.has_lost_partitions))
 }
 
 async fn down_members(client: &Remote) -> Result<BTreeSet<String>, ClientError> {
@@ -76,13 +83,19 @@ async fn wait_for_owners(client: &Remote, progress: &impl Progress) -> Result<()
     }
 }
 
-/// Returns once each running member has been seen without pending repairs.
-async fn wait_for_members(client: &Remote, progress: &impl Progress) -> Result<(), Failure> {
+/// Returns once each running member has been seen without pending repairs. If one report shows all of them so, it is returned.
+async fn wait_for_members(
+    client: &Remote,
+    progress: &impl Progress,
+) -> Result<Option<RepairsDocument>, Failure> {
     let started = client.instant();
     let mut remaining = None;
     loop {
         let is_first = remaining.is_none();
         if let Some(repairs) = client.retry(|| client.repairs()).await? {
+            if repairs.pending.is_empty() && repairs.unknown.is_empty() {
+                return Ok(Some(repairs));
+            }
             narrow(&mut remaining, repairs);
         }
         // The node is too old, or can't reach its peers' HTTP ports.
@@ -96,7 +109,7 @@ async fn wait_for_members(client: &Remote, progress: &impl Progress) -> Result<(
         };
         let names = name_list(pending.iter().chain(unknown));
         if names.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
         if pending.is_empty() && client.elapsed(started) >= UNKNOWN_TIMEOUT {
             return Err(unchecked(&format!("{names} can't be queried over HTTP")));
@@ -128,7 +141,7 @@ pub async fn wait_for_export(
     client: &Remote,
     is_weak: bool,
     progress: &impl Progress,
-) -> Result<(), Failure> {
+) -> Result<Repaired, Failure> {
     let write_quorum = if is_weak { 1 } else { DEFAULT_WRITE_QUORUM };
     let gap = match wait_until_caught_up(client, progress).await {
         Coverage::Behind => "writes of other regions, since this one lags behind".to_owned(),
@@ -142,10 +155,10 @@ pub async fn wait_for_export(
                 ))
                 .with_advice(EXPORT_ADVICE));
             }
-            Some(Ok(down)) if down.len() >= write_quorum => {
+            Some(Ok(Repaired { down, .. })) if down.len() >= write_quorum => {
                 format!("writes that only {} have", name_list(down))
             }
-            Some(Ok(_)) => return Ok(()),
+            Some(Ok(repaired)) => return Ok(repaired),
         },
     };
     Err(Failure::new(format!("nothing was exported, since it could lack {gap}"))
@@ -154,6 +167,9 @@ pub async fn wait_for_export(
 
 /// Waits until this region's lag is shorter than the wait. A user who may not see the lag sees only who is down.
 async fn wait_until_caught_up(client: &Remote, progress: &impl Progress) -> Coverage {
+    if distant_members(client).await.is_ok_and(|members| members.is_empty()) {
+        return Coverage::Complete;
+    }
     let started = client.instant();
     let mut is_behind = false;
     loop {

@@ -19,6 +19,9 @@ pub struct RepairsDocument {
     /// Whether all owners had lost a partition, and nobody has acknowledged that.
     #[serde(default)]
     pub has_lost_partitions: bool,
+    /// When the whole cluster last went back to a copy of its data directories; missing if never.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_rollback_unix_ms: Option<u64>,
 }
 
 impl RepairsDocument {

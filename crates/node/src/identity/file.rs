@@ -43,6 +43,8 @@ pub(super) enum FileKind {
     Round,
     /// A recent sync mark of the store.
     Mark,
+    /// When the whole cluster was last declared to be restored from a copy.
+    Rollback,
 }
 
 impl FileKind {
@@ -57,6 +59,7 @@ impl FileKind {
             Self::Removed => "removed",
             Self::Round => "round",
             Self::Mark => "mark",
+            Self::Rollback => "rollback",
         }
     }
 
@@ -71,6 +74,7 @@ impl FileKind {
             Self::Removed => 6,
             Self::Round => 7,
             Self::Mark => 8,
+            Self::Rollback => 9,
         }
     }
 }

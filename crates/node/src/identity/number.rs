@@ -48,13 +48,19 @@ impl NumberFile {
     }
 }
 
-/// When the last backup ended. It is kept so that a restart doesn't trigger a missed-backup alert.
+/// When something has last happened, in whole seconds.
 #[derive(Debug)]
-pub(crate) struct LastBackup(NumberFile);
+pub(crate) struct SavedTime(NumberFile);
 
-impl LastBackup {
-    pub(crate) fn load(directory: PathBuf) -> Self {
+impl SavedTime {
+    /// When the last backup ended. It is kept so that a restart doesn't trigger a missed-backup alert.
+    pub(crate) fn last_backup(directory: PathBuf) -> Self {
         Self(NumberFile::load(directory, FileKind::Backup))
+    }
+
+    /// When the whole cluster went back to a copy. An export must not take the objects that it has lost since for erased.
+    pub(crate) fn last_rollback(directory: PathBuf) -> Self {
+        Self(NumberFile::load(directory, FileKind::Rollback))
     }
 
     pub(crate) fn get(&self) -> Option<WallTime> {
@@ -146,7 +152,7 @@ mod tests {
     #[test]
     fn persists_time_and_ignores_damaged_file() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let load = || LastBackup::load(directory.path().to_owned());
+        let load = || SavedTime::last_backup(directory.path().to_owned());
         assert_eq!(load().get(), None);
         load().set(WallTime::from_millis(7000)).expect("writable");
         assert_eq!(load().get(), Some(WallTime::from_millis(7000)));

@@ -37,7 +37,7 @@ use crate::error::{Rollback, StartError};
 use crate::failure::Failure;
 use crate::first_release;
 use crate::handle::{InFlight, NodeCounters, NodeHandle, Shared};
-use crate::identity::{DataDir, HighestRound, Identity, LastBackup, spawn_saver};
+use crate::identity::{DataDir, HighestRound, Identity, SavedTime, spawn_saver};
 use crate::key_locks::KeyLocks;
 use crate::mail::{MembershipMailbox, ShardEvent};
 use crate::me::{JoinStatus, Me, SecretMismatch};
@@ -401,7 +401,8 @@ impl NodeParts {
             bucket_limit: BucketLimit::new(self.config.max_buckets).into(),
             top,
             backup_pacers,
-            last_backup: LastBackup::load(self.data_dir.identity()),
+            last_backup: SavedTime::last_backup(self.data_dir.identity()),
+            last_rollback: SavedTime::last_rollback(self.data_dir.identity()),
         });
         let data_dir = self.data_dir;
         let threads =

@@ -67,6 +67,7 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
         data_format: report.data_format.unwrap_or_default(),
         newest_data_format: DataFormat::CURRENT.0,
         last_backup_unix_ms: report.last_backup_unix_ms,
+        last_rollback_unix_ms: report.last_rollback_unix_ms,
         leftovers: (!report.leftovers.is_empty()).then_some(report.leftovers),
         partitions: (detail == Detail::Partitions).then(|| replicas.collect()),
     };
@@ -111,6 +112,7 @@ async fn report_of(api: &ApiState, shards: &NodeStatus, detail: Detail) -> NodeR
         is_disk_stalled: stats.is_disk_stalled,
         clock_offset_ms: stats.clock_offset_millis,
         last_backup: stats.last_backup,
+        last_rollback: stats.last_rollback,
         unencrypted: api.config.unencrypted.clone(),
         exposed: api.config.exposed.clone(),
     };
@@ -189,6 +191,9 @@ pub(super) struct Document {
     newest_data_format: u8,
     /// When the last complete backup ended; null if the node knows of none.
     last_backup_unix_ms: Option<u64>,
+    /// When `declare-restore --whole-cluster` last ran on this node; missing if never.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_rollback_unix_ms: Option<u64>,
     /// What running nodes that were removed have reported to this one; missing if there is nothing.
     #[serde(skip_serializing_if = "Option::is_none")]
     leftovers: Option<Vec<stator_client::LeftoversDocument>>,

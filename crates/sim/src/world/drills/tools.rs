@@ -77,6 +77,7 @@ fn prepare_export(drill: &mut Drill, node: usize) -> Result<(), String> {
     let command = drill.world.start_command(async move {
         repairs::wait_for_export(&cluster, false, &Silent)
             .await
+            .map(drop)
             .map_err(|failure| failure.to_string())
     });
     while command.borrow().is_none() {
