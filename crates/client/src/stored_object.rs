@@ -92,7 +92,7 @@ impl StoredGet {
 pub struct Yield {
     /// It loses to the writes of this period.
     pub period: Duration,
-    /// It fails with `412` if it meets a version that its context doesn't cover.
+    /// It fails with `412` if it meets a write that its writer has not read.
     pub is_exclusive: bool,
 }
 
@@ -100,6 +100,15 @@ impl Yield {
     /// Gives way to the writes of `period`.
     pub const fn new(period: Duration, is_exclusive: bool) -> Self {
         Self { period, is_exclusive }
+    }
+
+    pub(crate) fn headers(self) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        headers.insert("stator-yield", whole_seconds(self.period).into());
+        if self.is_exclusive {
+            headers.insert("stator-exclusive", HeaderValue::from_static("true"));
+        }
+        headers
     }
 }
 
@@ -278,20 +287,13 @@ impl Client {
         name: ObjectName<'_>,
         value: StoredValue,
         context: Option<&Context>,
-        Yield { period, is_exclusive }: Yield,
+        yielding: Yield,
     ) -> Result<Written, ClientError> {
         let (object, mut extra_headers) = value.into_request();
-        extra_headers.extend([yield_header(period)]);
-        if is_exclusive {
-            extra_headers.insert("stator-exclusive", HeaderValue::from_static("true"));
-        }
+        extra_headers.extend(yielding.headers());
         let options = RequestOptions::default();
         Ok(self.put_with_headers(name, object, extra_headers, context, &options).await?.0)
     }
-}
-
-pub(crate) fn yield_header(period: Duration) -> (HeaderName, HeaderValue) {
-    (HeaderName::from_static("stator-yield"), whole_seconds(period).into())
 }
 
 /// Builds a collection's object from its members and its first page's headers.

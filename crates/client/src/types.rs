@@ -39,7 +39,7 @@ use crate::outcome::Effect;
 use crate::path::{Query, direct_path};
 use crate::ring::RingClient;
 use crate::route::{DEFAULT_TIMEOUT, RetryPolicy, Route};
-use crate::stored_object::yield_header;
+use crate::stored_object::Yield;
 use crate::transport::{Call, Client, SERVER_TIMEOUT, problem};
 
 pub use stator_core::object::{Amount, Sketch};
@@ -53,7 +53,7 @@ pub struct TypedObject {
     path: String,
     route: Arc<Route>,
     timeout: Duration,
-    yield_period: Option<Duration>,
+    yielding: Option<Yield>,
 }
 
 /// A counter that clients can increment concurrently through any node.
@@ -89,7 +89,7 @@ impl RingClient {
             path: direct_path(bucket.as_ref(), key.as_ref()),
             route: Arc::clone(self.route()),
             timeout: DEFAULT_TIMEOUT,
-            yield_period: None,
+            yielding: None,
         }
     }
 
@@ -123,11 +123,11 @@ impl TypedObject {
         self
     }
 
-    /// Makes updates keep the fields that exist, and renewals an expiry that was set during the last `period`. Older nodes
-    /// ignore that.
+    /// Makes updates keep the fields that exist, and renewals an expiry that was set during the last period. Exclusive ones fail instead
+    /// if that period has changed what they write. Older nodes ignore it.
     #[must_use]
-    pub const fn yielding(mut self, period: Duration) -> Self {
-        self.yield_period = Some(period);
+    pub const fn yielding(mut self, yielding: Yield) -> Self {
+        self.yielding = Some(yielding);
         self
     }
 
@@ -174,9 +174,7 @@ impl TypedObject {
     ) -> Result<Option<Document>, ClientError> {
         let retry = match update {
             Update::Tally(_) => RetryPolicy::Always,
-            _ if has_increment(update) || self.path.starts_with("/v1/kv/strong.") => {
-                RetryPolicy::IfRefused
-            }
+            _ if has_increment(update) || self.is_strong() => RetryPolicy::IfRefused,
             _ => RetryPolicy::WithDeadline,
         };
         self.send_update(update, expiry, retry).await
@@ -225,7 +223,9 @@ impl TypedObject {
             Err(error) => error,
         };
         match error {
-            ClientError::Problem(problem) if matches!(problem.status, 404 | 412) => Ok(false),
+            ClientError::Problem(problem) if problem.status == 404 => Ok(false),
+            // That is how a strong key reports that it is missing.
+            ClientError::Problem(problem) if problem.status == 412 && self.is_strong() => Ok(false),
             error => Err(error),
         }
     }
@@ -240,7 +240,7 @@ impl TypedObject {
     async fn send(&self, call: Call, retry: RetryPolicy) -> Result<Response<Bytes>, ClientError> {
         // A node applies its timeout to each batch of members, so a large collection can take much longer.
         let mut call = call.with_timeout(SERVER_TIMEOUT.max(self.timeout / 5));
-        call.headers.extend(self.yield_period.map(yield_header));
+        call.headers.extend(self.yielding.map(Yield::headers).unwrap_or_default());
         self.route.send(call, retry, self.timeout).await
     }
 
@@ -268,6 +268,10 @@ impl TypedObject {
             }
             _ => Err(self.node().protocol_error("the object has a plain value", Effect::Read)),
         }
+    }
+
+    fn is_strong(&self) -> bool {
+        self.path.starts_with("/v1/kv/strong.")
     }
 
     fn node(&self) -> Client {
@@ -527,7 +531,7 @@ mod tests {
             path: "/".into(),
             route,
             timeout: Duration::from_mins(10),
-            yield_period: None,
+            yielding: None,
         };
         let node = async {
             let (mut stream, _) = listener.accept().await.expect("a connection");

@@ -16,7 +16,7 @@
 //! change     applies a write to a row, at the minting replica
 //! command    applies the writes to several rows of one object, all or none
 //! removal    plans a delete that removes only the members that it has read
-//! yielding   keeps a restore from replacing a client's write
+//! yielding   keeps a restore or an import from replacing a client's write
 //! compact    compacts a row in a collection round
 //! ```
 
@@ -54,7 +54,7 @@ pub use score::{
 pub use tallies::check_tallies;
 pub(crate) use tallies::{check_overwrite, continues_unseen_run};
 pub use yielding::UNFINISHED;
-pub(crate) use yielding::yielding_stamp;
+pub(crate) use yielding::{exclusive_stamp, yielding_stamp};
 
 /// How long a client may retry an increment.
 pub const RETRY_WINDOW: Duration = Duration::from_mins(10);

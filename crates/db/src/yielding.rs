@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use stator_core::access::Denied;
 use stator_core::membership::admin::AdminResult;
 use stator_core::object::{BucketName, ObjectKey};
-use stator_core::protocol::request::{ClientResult, NewValue, Operation, Precedence, RequestError};
+use stator_core::protocol::request::{ClientResult, NewValue, Operation, Precedence};
 use stator_core::ring::view::View;
 use stator_core::time::{ClockOrigin, Instant, Now, Stamp, WallTime};
 
@@ -17,15 +17,8 @@ use crate::{Db, Error, KeyLock, Mutation, MutationOutcome, Node, Preconditions};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Yield {
     pub period: Duration,
-    /// Whether a plain put is refused if it meets a version that its context doesn't cover.
+    /// Whether the write is refused if it meets one that its writer has not read.
     pub is_exclusive: bool,
-}
-
-impl Yield {
-    /// Whether a write has failed only because it was exclusive.
-    pub const fn explains(self, error: &Error) -> bool {
-        self.is_exclusive && matches!(error, Error::Request(RequestError::TooManySiblings { .. }))
-    }
 }
 
 impl Db<'_> {
@@ -69,8 +62,10 @@ impl Node for Yielding<'_> {
     fn request(&self, mut operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientResult> {
         if let Operation::Put(put) = &mut operation {
             put.precedence = match put.value {
-                NewValue::Value(_) if self.is_exclusive => Precedence::Exclusive(self.since),
-                _ => Precedence::Yielding(self.since),
+                _ if !self.is_exclusive => Precedence::Yielding(self.since),
+                // The insertions that follow it must not take it for another writer's.
+                NewValue::Replacement => Precedence::Exclusive(Stamp::default()),
+                _ => Precedence::Exclusive(self.since),
             };
         }
         self.node.request(operation, timeout)

@@ -64,14 +64,10 @@ impl Http {
             .get_or_init(|| RingClient::pinned(RingOptions::new(self.client.endpoint().clone())))
     }
 
-    fn yield_period(&self) -> Option<Duration> {
-        self.yields_since.map(|since| since.age(self))
-    }
-
     fn typed(&self, name: ObjectName<'_>) -> TypedObject {
         let object = self.ring().typed(name.bucket, name.key);
-        match self.yield_period() {
-            Some(period) => object.yielding(period),
+        match self.yields_since {
+            Some(since) => object.yielding(since.to_yield(self)),
             None => object,
         }
     }

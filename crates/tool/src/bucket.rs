@@ -69,10 +69,13 @@ impl Bucket {
         if bucket.exists() || !cluster.is_empty(name).await? {
             return Ok(bucket);
         }
-        let advice = bucket.replacement().map_or_else(
-            || "`stator bucket list` shows all buckets".to_owned(),
-            |strong| format!("this Redis database is strong: name {strong}"),
-        );
+        let strong = [b"strong.", name].concat();
+        let has_strong = Self::fetch(cluster, &strong).await.is_ok_and(|strong| strong.exists());
+        let advice = if has_strong || bucket.replacement().is_some() {
+            format!("name the strong bucket {}", format_key(&strong))
+        } else {
+            "`stator bucket list` shows all buckets".to_owned()
+        };
         Err(Failure::new(format!("there is no bucket {}", format_key(name))).with_advice(advice))
     }
 

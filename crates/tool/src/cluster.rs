@@ -61,9 +61,14 @@ impl Horizon {
         Self { measured_at: host.instant(), age, is_exclusive: false }
     }
 
-    /// Makes a plain put fail if it meets a write that its read has missed.
+    /// Makes a write fail if it meets a write that its read has missed.
     pub const fn exclusive(self) -> Self {
         Self { is_exclusive: true, ..self }
+    }
+
+    /// Undoes [`Self::exclusive`].
+    pub(crate) const fn shared(self) -> Self {
+        Self { is_exclusive: false, ..self }
     }
 
     pub fn to_yield(self, host: &dyn Host) -> stator_client::Yield {

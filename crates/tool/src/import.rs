@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! decision   what happens to one object
+//! replace    a write that spares those which its read has missed
 //! target     a bucket, and whether it may be imported into
 //! journal    what earlier imports have written there
 //! errors     whether an error ends the import
@@ -11,6 +12,7 @@
 mod decision;
 mod errors;
 mod journal;
+mod replace;
 mod target;
 mod totals;
 
@@ -18,13 +20,10 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::rc::Rc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
-use stator_client::{
-    ClientError, Conditions, Context, KeysQuery, ObjectName, Outcome, StoredObject, StoredValue,
-};
+use stator_client::{ClientError, KeysQuery, ObjectName, Outcome, StoredObject, StoredValue};
 use stator_core::object::BucketName;
 use tokio::sync::Mutex;
 
@@ -34,27 +33,22 @@ pub use self::errors::{Buckets, StoreError};
 pub(crate) use self::errors::{Triage, is_denied};
 pub use self::journal::{BlockFile, JournalFolder};
 use self::journal::{Entry, Slot};
+use self::replace::{Change, Reading};
 pub use self::target::io_failure;
 use self::target::{Found, IfLocked, Target};
 pub use self::totals::Totals;
 use crate::bucket::{self, Bucket, Differences, Reach, RestorePlan, SavedBucket};
-use crate::cluster::{Horizon, Remote, Reply};
+use crate::cluster::Remote;
 use crate::failure::Failure;
 use crate::keys::format_key;
 use crate::progress::Progress;
-use crate::writer::collection::{
-    differences, into_members, is_collection, is_one_request, is_typed, of_same_kind,
-    outlasts_update,
-};
-use crate::writer::compare::{hash, strong_version};
-use crate::writer::creation::{Creation, create};
-use crate::writer::{Conditional, Marking, NewValues, Writer};
+use crate::writer::collection::{is_one_request, is_typed};
+use crate::writer::compare::hash;
+use crate::writer::{NewValues, Writer};
 use crate::{pipeline, versions};
 
 /// Objects that share one of this many locks are stored in their order.
 const LOCKS: usize = 1 << 13;
-/// How much earlier than an object's read a write that it has missed may be dated, by another node's clock.
-const READ_MARGIN: Duration = Duration::from_secs(1);
 
 /// An object read from the source.
 #[derive(Clone, Debug, Default)]
@@ -250,9 +244,6 @@ impl<'a> Importer<'a> {
         }
         let name = ObjectName { bucket: &bucket, key: &key };
         let cluster = self.writer.cluster();
-        let before_read = Horizon::new(&**cluster, READ_MARGIN);
-        let found =
-            self.writer.read(name, target.read_quorum, &source.values).await.map_err(classify)?;
         let mut slot = target.get(&key).map_err(StoreError::Fatal)?;
         if self.options.origin == Origin::Records && slot.entry.run == self.mark.run {
             return Err(StoreError::refused(format!(
@@ -261,19 +252,31 @@ impl<'a> Importer<'a> {
             )));
         }
         let entry = Entry { origin: self.mark.origin, run: self.mark.run, ..slot.entry };
-        let case = Case {
-            entry,
-            source: &source,
-            found: &found.values,
-            is_in_use: target.is_in_use,
-            now: cluster.now(),
+        let decide = |found: &StoredObject| {
+            let case = Case {
+                entry,
+                source: &source,
+                found: &found.values,
+                is_in_use: target.is_in_use,
+                now: cluster.now(),
+            };
+            case.decide(self.options.mode)
         };
-        let decision = case.decide(self.options.mode);
+        let read = || Reading::take(&self.writer, name, target.read_quorum, &source);
+        let mut reading = read().await.map_err(classify)?;
+        if self.options.mode != Mode::Overwrite
+            && let Some(time) = reading.settling_time(name, &source, cluster.now())
+            && decide(&reading.found) == Decision::Write
+        {
+            cluster.sleep(time).await;
+            reading = Box::pin(read()).await.map_err(classify)?;
+        }
+        let found = &reading.found;
+        let decision = decide(found);
         let outcome = match decision {
             Decision::Write => {
                 self.raise_versions(&bucket, version).await.map_err(StoreError::Fatal)?;
-                let change =
-                    Change { bucket: &bucket, name, source: &source, found: &found, before_read };
+                let change = Change { bucket: &bucket, name, source: &source, reading: &reading };
                 return self.write(&target, &mut slot, entry, change).await;
             }
             Decision::Equal => Ok(StoreOutcome::Skipped),
@@ -308,7 +311,7 @@ impl<'a> Importer<'a> {
         let mut set = |entry| target.set(slot, entry).map_err(StoreError::Fatal);
         let intent = entry.intending(&source.values);
         set(intent)?;
-        let context = match self.send(change).await {
+        let context = match change.send(&self.writer, self.options.mode).await {
             Ok(Ok(context)) => context,
             Ok(Err(conflict)) => return set(entry).and(Err(conflict_error(name.key, conflict))),
             Err(error) => {
@@ -321,8 +324,8 @@ impl<'a> Importer<'a> {
         match self.writer.read_back(name, target.read_quorum, source, context.as_ref()).await {
             Ok(stored) => {
                 set(intent.settled(&source.values, &stored))?;
-                // Members are written without a condition, so only the result shows another writer.
-                let is_mixed = change.found.values.iter().any(is_collection)
+                // A typed value merges with a write that its replica didn't have yet, so only the result shows that.
+                let is_mixed = change.reading.found.values.iter().any(is_typed)
                     && !stored.is_empty()
                     && !intent.owns(&stored);
                 if is_mixed && self.options.mode != Mode::Overwrite {
@@ -333,65 +336,6 @@ impl<'a> Importer<'a> {
             Err(_) => set(intent.leaving(&source.values))?,
         }
         Ok(StoreOutcome::from(source))
-    }
-
-    /// Replaces what the read has found, and nothing that was written since.
-    async fn send(&self, change: Change<'_>) -> Reply<Result<Option<Context>, Conflict>> {
-        let Change { bucket, name, source, found, before_read } = change;
-        let spares_others = self.options.mode != Mode::Overwrite;
-        if BucketName::is_strong_name(bucket) {
-            let conditions =
-                Conditions { version: spares_others.then(|| strong_version(found)), fence: None };
-            let outcome = self.writer.write_if(name, source.values.first(), conditions).await?;
-            return Ok(if outcome == Conditional::Done {
-                Ok(None)
-            } else {
-                Err(Conflict::Changed)
-            });
-        }
-        let context = found.context.as_ref();
-        match (&source.values[..], &found.values[..]) {
-            _ if !spares_others => {}
-            ([value], found) if !is_typed(value) && !found.iter().any(is_typed) => {
-                let writer = self.writer.yielding(before_read.exclusive());
-                return match writer.replace(name, &source.values, context, Marking::Unmarked).await
-                {
-                    Err(ClientError::Problem(problem)) if problem.status == 412 => {
-                        Ok(Err(Conflict::Changed))
-                    }
-                    result => result.map(Ok),
-                };
-            }
-            ([value], []) => return Box::pin(self.create_typed(change, value)).await,
-            // A put would also remove the members that others are adding.
-            ([value], [old]) if outlasts_update(old, self.writer.cluster().now()) => {
-                if let Some((container, members, new)) = of_same_kind(old, value) {
-                    self.writer
-                        .update(name, &differences(container, members, &into_members(new)))
-                        .await?;
-                    let expiry = self.writer.resolve(bucket, value.expiry).await?;
-                    if expiry != old.expiry {
-                        self.writer.expire(name, expiry).await?;
-                    }
-                    return Ok(Ok(None));
-                }
-            }
-            _ => {}
-        }
-        self.writer.replace(name, &source.values, context, Marking::Unmarked).await.map(Ok)
-    }
-
-    /// Merges with a value that an application creates at the same time.
-    async fn create_typed(
-        &self,
-        change: Change<'_>,
-        value: &StoredValue,
-    ) -> Reply<Result<Option<Context>, Conflict>> {
-        let expiry = self.writer.resolve(change.bucket, value.expiry).await?;
-        let values = [StoredValue { expiry, ..value.clone() }];
-        let writer = self.writer.yielding(change.before_read);
-        let creation = create(&writer, change.name, &values, change.found.context.as_ref()).await?;
-        Ok(if creation == Creation::Done { Ok(None) } else { Err(Conflict::Changed) })
     }
 
     /// Makes the new versions of a strong bucket exceed one that its source has had.
@@ -464,16 +408,6 @@ impl<'a> Importer<'a> {
         }
         Ok(())
     }
-}
-
-/// A write that has been decided.
-#[derive(Clone, Copy)]
-struct Change<'a> {
-    bucket: &'a Bytes,
-    name: ObjectName<'a>,
-    source: &'a NewValues,
-    found: &'a StoredObject,
-    before_read: Horizon,
 }
 
 fn conflict_error(key: &[u8], conflict: Conflict) -> StoreError {

@@ -313,8 +313,11 @@ impl Writer {
         values: &[StoredValue],
         context: Option<&Context>,
     ) -> Reply<()> {
+        // They are meant to lie beside each other, so they can't be exclusive.
+        let yielding = self.yields_since.map(|since| self.yielding(since.shared()));
+        let writer = yielding.as_ref().unwrap_or(self);
         for value in values {
-            self.put(name, value, context).await?;
+            writer.put(name, value, context).await?;
         }
         Ok(())
     }

@@ -535,6 +535,7 @@ fn to_request_error(error: MintError, round: CollectRound) -> RequestError {
         MintError::TooManySiblings { siblings, max } => {
             RequestError::TooManySiblings { siblings, max }
         }
+        MintError::Overtaken => RequestError::Overtaken,
         MintError::ClocksDisagree => RequestError::ClocksDisagree,
         MintError::NeedsPrimary => RequestError::NotEnoughReplicas { needed: 1, reachable: 0 },
         MintError::HintsFull => RequestError::Overloaded,

@@ -291,8 +291,8 @@ pub enum Precedence {
     /// At this stamp, or just after those that the writer has seen. A typed write also keeps the values that it finds. Used by a
     /// restore, so that it loses to the writes that its read has missed (rule 24).
     Yielding(Stamp),
-    /// Like [`Self::Yielding`] for a plain value, but refused with [`RequestError::TooManySiblings`] if the minting replica has a
-    /// version that the context doesn't cover. Used by an import, which must neither revive a deleted key nor add a sibling.
+    /// Dated back too, but refused with [`RequestError::Overtaken`] if it meets a write that its writer has not read. For a plain value,
+    /// that is any which the context doesn't cover, and for a typed one, any after this stamp. Used by an import.
     Exclusive(Stamp),
 }
 
@@ -651,6 +651,9 @@ pub enum RequestError {
         /// 0 if the object does not exist.
         version: u64,
     },
+    /// An exclusive write has met one that its writer had not read. Nothing was written.
+    #[error("the object has changed since it was read: read it again")]
+    Overtaken,
     /// The request specifies a quorum for a strong key. Nothing was sent.
     #[error(
         "a strong key always requires a majority of its owners: leave out r, pr, w, pw, dw, node_confirms and quorum"

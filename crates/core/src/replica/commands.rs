@@ -16,7 +16,8 @@ use crate::protocol::store::ReadStore;
 use crate::time::{Stamp, WallTime};
 use crate::token::Partition;
 use crate::types::{
-    Change, Command, CommandMinter, Edit, Head, Receipt, RowReceipt, TypeError, yielding_stamp,
+    Change, Command, CommandMinter, Edit, Head, Receipt, RowReceipt, TypeError, exclusive_stamp,
+    yielding_stamp,
 };
 use crate::version::Dot;
 
@@ -139,9 +140,18 @@ impl CommandWrites<'_> {
         let seen = before.iter().map(ObjectState::newest_stamp).max().unwrap_or_default();
         let yields_since =
             if let Precedence::Yielding(since) = precedence { Some(since) } else { None };
-        let stamp = match yields_since {
-            Some(since) => yielding_stamp(command.changes(), since, seen, self.wall),
-            None => stamps.mint_typed(self.wall, seen),
+        let stamp = match precedence {
+            Precedence::Yielding(since) => {
+                yielding_stamp(command.changes(), since, seen, self.wall)
+            }
+            Precedence::Exclusive(since) => {
+                let mut rows = command.changes().zip(&before);
+                if rows.any(|(change, row)| change.is_overtaken(row, since)) {
+                    return Err(MintError::Overtaken);
+                }
+                exclusive_stamp(command.changes(), since, seen, self.wall)
+            }
+            _ => stamps.mint_typed(self.wall, seen),
         };
         let next_dot = &mut |index: usize| {
             store.next_dot(&keys[index], before[index].vector().len() > PRUNE_THRESHOLD)

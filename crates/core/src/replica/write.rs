@@ -18,7 +18,7 @@ use crate::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
 use crate::token::Partition;
 use crate::types::{
     Change, CounterExpiry, Document, ExpiryMarks, Head, Minter, TypeError, check_overwrite,
-    counter_created_at, yielding_stamp,
+    counter_created_at, exclusive_stamp, yielding_stamp,
 };
 use crate::version::Dot;
 
@@ -75,6 +75,8 @@ pub enum MintError {
         /// The sibling limit.
         max: u32,
     },
+    /// See [`Precedence::Exclusive`].
+    Overtaken,
     /// The write would have to be kept as a hint, and the space for hints is used up.
     HintsFull,
     Type(TypeError),
@@ -164,11 +166,17 @@ impl Write<'_> {
             NewValue::Typed(mut change) => {
                 let state = merge_seen(state, &change, self.is_read_stale)?;
                 check_expired(&change, &state, wall, self.undisputed_time, self.is_fallback)?;
-                let stamp = if let Precedence::Yielding(since) = self.precedence {
-                    change.yield_to(&state, since, wall);
-                    yielding_stamp([&*change], since, state.newest_stamp(), wall)
-                } else {
-                    stamps.mint_typed(wall, state.newest_stamp())
+                let seen = state.newest_stamp();
+                let stamp = match self.precedence {
+                    Precedence::Yielding(since) => {
+                        change.yield_to(&state, since, wall);
+                        yielding_stamp([&*change], since, seen, wall)
+                    }
+                    Precedence::Exclusive(since) if change.is_overtaken(&state, since) => {
+                        return Err(MintError::Overtaken);
+                    }
+                    Precedence::Exclusive(since) => exclusive_stamp([&*change], since, seen, wall),
+                    _ => stamps.mint_typed(wall, seen),
                 };
                 let minter = Minter { next_dot: mint, stamp, wall, is_fallback: self.is_fallback };
                 let fallback_time = self.is_fallback.then(|| self.undisputed_time.unwrap_or(wall));
@@ -223,10 +231,9 @@ fn is_single_newer_version(state: &ObjectState, previous: Stamp) -> bool {
 
 /// Refuses a put that would not be the object's only version.
 fn check_covered(state: &ObjectState, context: &Context) -> Result<(), MintError> {
-    match state.siblings().iter().filter(|sibling| !context.covers(sibling.dot)).count() {
-        0 => Ok(()),
-        others => Err(MintError::TooManySiblings { siblings: others as u32 + 1, max: 1 }),
-    }
+    let siblings = state.siblings().iter().map(|sibling| sibling.dot);
+    let mut dots = siblings.chain(state.entries().iter().map(|entry| entry.dot));
+    if dots.all(|dot| context.covers(dot)) { Ok(()) } else { Err(MintError::Overtaken) }
 }
 
 /// Refuses to put a number that would silently become a counter's base. For example, a counter at 1 would

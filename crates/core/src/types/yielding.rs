@@ -2,6 +2,7 @@
 //!
 //! For example, a restore finds no cart, and a client adds a field before the restore writes the same one. The minting
 //! replica leaves out an edit that would replace such a value. It may not have that value yet, so it also dates the write back.
+//! An import's write is dated back too, but refused as a whole, so that the import can name the key.
 
 use std::time::Duration;
 
@@ -37,7 +38,32 @@ pub(crate) fn yielding_stamp<'a>(
     earliest.max(seen.next()).next()
 }
 
+/// The stamp of exclusive changes. It stays well below `since`, so that the writer's next request doesn't take them for another's.
+pub(crate) fn exclusive_stamp<'a>(
+    changes: impl IntoIterator<Item = &'a Change>,
+    since: Stamp,
+    seen: Stamp,
+    wall: WallTime,
+) -> Stamp {
+    yielding_stamp(changes, Stamp::at(since.wall().before(2 * RENEWAL_LEAD)), seen, wall)
+}
+
 impl Change {
+    /// Whether the row has a write from after `since` that this change could undo. An insertion or a renewal undoes no
+    /// insertion of another member.
+    pub(crate) fn is_overtaken(&self, row: &ObjectState, since: Stamp) -> bool {
+        let keeps_members = self.edits.iter().all(|edit| {
+            matches!(
+                edit,
+                Edit::Write(None, Cell::Head(_) | Cell::Expiry(_)) | Edit::ConfirmHead(..)
+            )
+        });
+        let is_at_risk = |entry: &&Entry| !keeps_members || !matches!(entry.cell, Cell::Head(_));
+        let entries = row.entries().iter().filter(is_at_risk).map(|entry| entry.stamp);
+        let mut stamps = entries.chain(row.siblings().iter().map(|sibling| sibling.stamp));
+        !self.edits.is_empty() && stamps.any(|stamp| stamp > since)
+    }
+
     /// Drops the edits if they would replace a value in `row`, or an expiry that was set after `since`.
     pub(crate) fn yield_to(&mut self, row: &ObjectState, since: Stamp, wall: WallTime) {
         let is_overtaken = match (&self.edits[..], self.head_stamps) {

@@ -5,7 +5,7 @@
 //! transfers     the episodes of import and export
 //! claims        hold verify, the status and safe-to-stop against the disks
 //! application   writes unique values, and knows which of them a bucket must and may hold
-//! connection    a tool's cluster; `routes` has its requests, and `values` their documents
+//! connection    a tool's cluster; `routes` and `feed` have its requests, and `values` their documents
 //! storage       a tool's files
 //! executor      runs all of this between the world's events
 //! ```
@@ -17,6 +17,7 @@ mod connection;
 pub(super) mod desk;
 mod episodes;
 mod executor;
+mod feed;
 mod routes;
 mod storage;
 mod transfers;

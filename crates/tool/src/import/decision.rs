@@ -44,7 +44,7 @@ pub(super) enum Conflict {
     )]
     MaybeDeleted,
     #[error(
-        "was changed or deleted while its members were being written, and may have only some: check it"
+        "was changed or deleted while it was being written, and may have only a part of the source's value: check it"
     )]
     Mixed,
 }

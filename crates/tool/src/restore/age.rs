@@ -36,6 +36,13 @@ pub(super) enum Age {
 }
 
 impl Saved {
+    /// Whether the backup has seen every insertion into the existing collection. Each of them writes its head.
+    pub(super) fn has_seen(&self, existing: &StoredObject) -> bool {
+        let Some(SavedVersion::Vector(saved)) = &self.version else { return false };
+        let context = existing.context.as_ref().and_then(parse_context);
+        context.is_some_and(|found| saved.includes(&found.vector))
+    }
+
     pub(super) fn judge(&self, existing: &StoredObject) -> Age {
         let context = existing.context.as_ref().and_then(parse_context);
         let newest = existing.values.iter().filter_map(written_at).max();

@@ -310,6 +310,11 @@ impl Restore {
         }
         let is_extended =
             self.adds_members && self.extend(name, &found.values, &values[0], horizon).await?;
+        if has_other_members(&found.values, &values[0]) && saved.has_seen(found) {
+            return Err(RestoreError::Failed(
+                "it is kept, but has members again that were removed before the backup: restore it with --replace".to_owned(),
+            ));
+        }
         let is_complete = match age {
             Age::NotOlder => true,
             Age::Superseded if found.values[0].expiry != values[0].expiry => false,
@@ -450,6 +455,14 @@ fn doubt() -> RestoreError {
     RestoreError::Failed(
         "it is kept, but may be older than the backup's: check it, and delete it or restore it with --replace".to_owned(),
     )
+}
+
+/// Whether an existing collection has a member that `saved` lacks.
+fn has_other_members(existing: &[StoredValue], saved: &StoredValue) -> bool {
+    existing.iter().filter_map(|old| of_same_kind(old, saved)).any(|(_, old, saved)| {
+        let saved = into_members(saved);
+        into_members(old).keys().any(|name| !saved.contains_key(name))
+    })
 }
 
 fn are_same(existing: &[StoredValue], values: &[StoredValue]) -> bool {

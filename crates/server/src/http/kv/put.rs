@@ -13,7 +13,7 @@ use crate::clock;
 use crate::http::api_state::ApiState;
 use crate::http::body;
 use crate::http::path::Target;
-use crate::http::problem::{HandlerResult, Problem, kind};
+use crate::http::problem::{HandlerResult, Problem};
 use crate::http::query::{KEYED_PARAMS, QueryParams};
 
 /// `PUT`. Validates as much as possible before reading the body.
@@ -47,13 +47,7 @@ pub(in crate::http) async fn write(
     let Some(yielding) = yielding else {
         return db.write(key, mutation, guard).await.map_err(Problem::from_write);
     };
-    Box::pin(db.write_yielding(key, mutation, guard, yielding)).await.map_err(|error| {
-        if yielding.explains(&error) {
-            let detail = "the object has a version that the context doesn't cover: read it again";
-            return Problem::new(kind::CONDITION_FAILED, detail);
-        }
-        Problem::from_write(error)
-    })
+    Box::pin(db.write_yielding(key, mutation, guard, yielding)).await.map_err(Problem::from_write)
 }
 
 /// Builds a value from `bytes`, parsing its metadata and expiry from `headers`.

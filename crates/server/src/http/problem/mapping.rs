@@ -151,7 +151,7 @@ fn request_kind(error: &RequestError, intent: Intent) -> Kind {
         RequestError::ReadTimeout { .. } if intent == Intent::Write => kind::READ_REFUSED,
         RequestError::ReadTimeout { .. } => kind::READ_TIMEOUT,
         RequestError::Damaged(_) => kind::DAMAGED,
-        RequestError::Changed { .. } => kind::CONDITION_FAILED,
+        RequestError::Changed { .. } | RequestError::Overtaken => kind::CONDITION_FAILED,
         RequestError::Converted => kind::DATABASE_STRONG,
         RequestError::MajorityOnly => kind::QUERY_INVALID,
         RequestError::Type(TypeError::WrongType { .. }) => kind::WRONG_TYPE,

@@ -6,7 +6,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use stator_client::StoredValue;
 use stator_core::membership::admin::AdminRequest;
 use stator_core::object::{Metadata, ObjectKey, Value};
-use stator_core::types::Update;
+use stator_core::protocol::request::RequestError;
+use stator_core::types::{Document, Update};
 use stator_db::{Expiry, Mutation, Preconditions, Yield};
 use stator_tool::backup::Archive;
 use stator_tool::backup::format::Backup;
@@ -61,7 +62,7 @@ fn import_all(
 fn race(
     (old, new): (Option<&StoredValue>, &StoredValue),
     write: impl Fn(&mut Drill, &ObjectKey),
-    check: impl Fn(&str) -> bool,
+    check: impl Fn(&str, &Totals) -> bool,
 ) {
     run_drill(3, 1, |drill| {
         for millis in 0.. {
@@ -71,17 +72,17 @@ fn race(
             first.extend(old.map(|old| object(bucket, "key", old.clone())));
             let command = start_import(drill, first, (&journal, Mode::Report));
             finish(drill, &command).expect("the cluster is healthy");
-            drill.wait(1);
+            drill.wait(10);
             let second = vec![object(bucket, "key", new.clone())];
             let command = start_import(drill, second, (&journal, Mode::Report));
             drill.advance(Duration::from_millis(millis));
             let has_ended = command.borrow().is_some();
             let key = key(bucket, "key");
             write(drill, &key);
-            finish(drill, &command).expect("the cluster is healthy");
+            let totals = finish(drill, &command).expect("the cluster is healthy");
             drill.wait(1);
             let found = drill.get(2, &key).expect("the cluster is healthy");
-            assert!(check(&found), "{found} after {millis} ms");
+            assert!(check(&found, &totals), "{found} after {millis} ms");
             if has_ended {
                 break;
             }
@@ -95,8 +96,56 @@ fn import_keeps_a_member_that_is_inserted_meanwhile() {
         drill.update(1, key, Update::Members([("theirs".into(), true)].into()), Expiry::Never);
     };
     for old in [None, Some(&set(r#"["a"]"#))] {
-        race((old, &set(r#"["b","c"]"#)), insert, |found| found.contains("theirs"));
+        race((old, &set(r#"["b","c"]"#)), insert, |found, _| found.contains("theirs"));
     }
+}
+
+#[test]
+fn import_keeps_a_field_that_is_written_meanwhile() {
+    let write = |drill: &mut Drill, key: &ObjectKey| {
+        let value = Update::Set(Document::Register("theirs".into()));
+        drill.update(1, key, Update::Fields([("f".into(), Some(value))].into()), Expiry::Never);
+    };
+    let old = set(r#"{"f":"old","g":"old"}"#);
+    for new in [r#"{"f":"new","g":"old"}"#, r#"{"g":"new"}"#] {
+        race((Some(&old), &set(new)), write, |found, _| found.contains("theirs"));
+    }
+}
+
+#[test]
+fn import_keeps_an_increment_that_is_made_meanwhile() {
+    let write = |drill: &mut Drill, key: &ObjectKey| {
+        drill.update(1, key, add(100), Expiry::Never);
+    };
+    race((Some(&set("5")), &set("7")), write, |found, _| matches!(found, "105" | "107"));
+}
+
+#[test]
+fn import_names_a_set_that_is_deleted_meanwhile() {
+    let delete = |drill: &mut Drill, key: &ObjectKey| {
+        drill.write(1, key, Mutation::Delete).expect("the cluster is healthy");
+    };
+    let check = |found: &str, totals: &Totals| {
+        // A delete that is concurrent with the insertion spares it.
+        found.is_empty() || found == r#"["c"]"# && totals.conflicts == 1
+    };
+    race((Some(&set(r#"["a","b"]"#)), &set(r#"["a","b","c"]"#)), delete, check);
+}
+
+#[test]
+fn import_at_once_after_another_replaces_its_typed_values() {
+    run_drill(3, 1, |drill| {
+        let journal = ImportJournal::default();
+        let values = [r#"["a","b"]"#, r#"["b","c"]"#, r#"{"f":"v"}"#, r#"{"f":"w"}"#, "5", "7"];
+        for (hours, text) in (1..).zip(values) {
+            let expiry = stator_client::Expiry::After(Duration::from_hours(hours));
+            let objects = vec![object("people", "ann", StoredValue { expiry, ..set(text) })];
+            let command = start_import(drill, objects, (&journal, Mode::Report));
+            let totals = finish(drill, &command).expect("the cluster is healthy");
+            assert!(totals.objects == 1 && totals.check().is_ok(), "{text}");
+            assert_eq!(drill.get(2, &key("people", "ann")).as_deref(), Ok(text));
+        }
+    });
 }
 
 #[test]
@@ -118,7 +167,7 @@ fn put_of_an_import_is_refused_beside_a_version_that_its_read_has_missed() {
                     .await
                     .map(drop)
             });
-            assert!(result.is_err_and(|error| yielding.explains(&error)));
+            assert_eq!(result, Err(RequestError::Overtaken.into()));
             assert_eq!(drill.get(2, &name).as_deref(), Ok(""));
         }
     });
@@ -225,12 +274,38 @@ fn restore_replaces_only_what_its_backup_supersedes() {
 }
 
 #[test]
+fn restore_names_a_set_whose_removed_member_has_returned() {
+    run_drill(3, 1, |drill| {
+        let [stale, newer] = &["stale", "newer"].map(|name| key("redis.0", name));
+        let change =
+            |name: &'static str, is_member| Update::Members([(name.into(), is_member)].into());
+        for key in [stale, newer] {
+            drill.update(0, key, change("ann", true), Expiry::Never);
+            drill.update(0, key, change("bob", true), Expiry::Never);
+        }
+        drill.wait(5);
+        drill.kill(&[2]);
+        drill.wait(15);
+        drill.update(0, stale, change("bob", false), Expiry::Never);
+        let saved = back_up(drill);
+        drill.kill(&[0, 1]);
+        drill.start(&[2]);
+        drill.wait(60);
+        drill.world.send_admin_request(2, AdminRequest::Recover);
+        drill.wait(60);
+        drill.update(2, newer, change("cy", true), Expiry::Never);
+        let command = start_restore_at(drill, 2, &saved);
+        assert_eq!(finish(drill, &command), 1, "only the stale set is named");
+    });
+}
+
+#[test]
 fn import_keeps_all_members_of_a_set_that_expires_meanwhile() {
     run_drill(3, 1, |drill| {
         for millis in (0..40).step_by(2) {
             let bucket = format!("imported-{millis}").leak();
             let journal = ImportJournal::default();
-            let end = drill.in_seconds(5).as_millis();
+            let end = drill.in_seconds(15).as_millis();
             let expiry = stator_client::Expiry::At(UNIX_EPOCH + Duration::from_millis(end));
             let old = object(bucket, "key", StoredValue { expiry, ..set(r#"["a","b"]"#) });
             let command = start_import(drill, vec![old], (&journal, Mode::Report));

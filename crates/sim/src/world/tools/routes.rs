@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::stream::{self, BoxStream};
-use futures_util::{FutureExt, StreamExt};
+use futures_util::StreamExt;
 use serde_json::json;
 use stator_client::types::Update;
 use stator_client::{
@@ -19,7 +19,6 @@ use stator_client::{
     StoredGet, StoredObject, StoredPut, StoredValue, Tokens,
 };
 use stator_core::bucket::{BucketProperties, MutableProperties, Property};
-use stator_core::feed::{FeedError, FeedEvent, FeedSpec, FeedStart, Position, Reader};
 use stator_core::membership::admin::{AdminRequest, AdminResponse, ClusterStatus};
 use stator_core::object::{BucketName, ConflictRule};
 use stator_core::protocol::collect::CollectRound;
@@ -29,7 +28,6 @@ use stator_core::protocol::request::{StrongOutcome, StrongResponse};
 use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
 use stator_core::ring::view::View;
 use stator_core::strong::Condition;
-use stator_core::time::Now;
 use stator_db::{Error, KeyScan, Mutation, MutationOutcome, Node, Preconditions, context};
 use stator_status::cluster::{self, LocalStatus};
 use stator_status::node::Machine;
@@ -37,13 +35,12 @@ use stator_status::{regions, repairs, rescue};
 use stator_tool::cluster::{Attempts, Cluster, Horizon, Host, Remote, Reply};
 
 use super::connection::{Connection, Server, busy, named_problem, problem};
+use super::feed::read_feed;
 use super::values;
 use crate::rng::Chance;
-use crate::world::tasks::{SimulatedNode, TIMEOUT};
+use crate::world::tasks::SimulatedNode;
 
 const PAGE_KEYS: u32 = 3;
-const FEED_POLL_INTERVAL: Duration = Duration::from_millis(20);
-const FEED_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Connection {
     async fn mutate(
@@ -55,16 +52,12 @@ impl Connection {
         let yielding = self.yields_since.map(|since| since.to_yield(self));
         let write = move |node: SimulatedNode, key| async move {
             let Some(stator_client::Yield { period, is_exclusive, .. }) = yielding else {
-                return node.db().write(key, mutation, preconditions).await.map(Some);
+                return node.db().write(key, mutation, preconditions).await;
             };
             let yielding = stator_db::Yield { period, is_exclusive };
-            match node.db().write_yielding(key, mutation, preconditions, yielding).await {
-                Err(error) if yielding.explains(&error) => Ok(None),
-                result => result.map(Some),
-            }
+            node.db().write_yielding(key, mutation, preconditions, yielding).await
         };
-        let outcome = self.write(values::key(name), write).await?;
-        outcome.ok_or_else(|| problem(412, "it has another version".to_owned(), Outcome::Refused))
+        self.write(values::key(name), write).await
     }
 
     async fn send_update(
@@ -174,6 +167,7 @@ impl Server {
             is_disk_stalled: false,
             clock_offset_ms: 0,
             last_backup: None,
+            last_rollback: None,
             unencrypted: Vec::new(),
             exposed: Vec::new(),
         };
@@ -218,89 +212,6 @@ fn describe(
     let document =
         stator_status::bucket::document(bucket, properties, limits, &view.lifecycles, exists);
     serde_json::from_value(json!(document)).expect("a bucket is a JSON object")
-}
-
-/// Returns the events up to the first position that has caught up, and the error that has ended them.
-async fn read_feed(
-    node: SimulatedNode,
-    bucket: BucketName,
-    since: Since,
-) -> Vec<Reply<ChangeEvent>> {
-    let mut events = Vec::new();
-    let error = follow(&node, bucket, since, &mut events).await.err();
-    events.into_iter().map(Ok).chain(error.map(Err)).collect()
-}
-
-async fn follow(
-    node: &SimulatedNode,
-    bucket: BucketName,
-    since: Since,
-    events: &mut Vec<ChangeEvent>,
-) -> Reply<()> {
-    let feed_error = |error: FeedError| {
-        let is_gone = matches!(error, FeedError::Expired | FeedError::OtherRegion);
-        problem(if is_gone { 410 } else { 503 }, error.to_string(), Outcome::Refused)
-    };
-    let read_error = |error: Error| values::error(&error, Outcome::Refused);
-    let spec = FeedSpec { bucket, prefix: Bytes::new(), may_resume: true };
-    let ring = node.view().ring_for_feed().cloned().ok_or_else(busy)?;
-    let start = match since {
-        Since::Beginning => FeedStart::Beginning,
-        Since::Now => FeedStart::Now,
-        Since::Position(text) => {
-            let bytes: Vec<u8> = serde_json::from_str(&text).expect("it was encoded below");
-            FeedStart::Position(
-                Position::decode(&bytes, ring.cluster, &spec).expect("a reader has encoded it"),
-            )
-        }
-    };
-    let started_at = node.instant();
-    let mut reader = Reader::new(
-        spec.clone(),
-        start,
-        &ring,
-        Now { instant: started_at, wall: node.wall_time() },
-    );
-    while node.instant().since(started_at) < FEED_TIMEOUT {
-        let view = node.view();
-        let ring = view.ring_for_feed().ok_or_else(busy)?;
-        reader.check_view(&view).map_err(feed_error)?;
-        let requests = reader.step(node.instant(), ring).map_err(feed_error)?;
-        while let Some(event) = reader.next_event() {
-            match event {
-                FeedEvent::Changed(name, reply) | FeedEvent::Members(name, reply, _) => {
-                    let db = node.db();
-                    db.check_undisputed(&reply.state).map_err(|error| read_error(error.into()))?;
-                    let reply = db.load_full_value(&name, reply).await.map_err(read_error)?;
-                    let object = values::object(&name, &reply, db.now());
-                    let key = name.key().as_bytes().clone();
-                    events.push(if object.values.is_empty() {
-                        ChangeEvent::Delete { key }
-                    } else {
-                        ChangeEvent::Put { key, object }
-                    });
-                }
-                FeedEvent::Position { position, is_caught_up, unreachable } => {
-                    events.push(ChangeEvent::Position {
-                        position: json!(position.encode(ring.cluster, &spec)[..]).to_string(),
-                        caught_up: is_caught_up,
-                        unreachable: unreachable.iter().map(ToString::to_string).collect(),
-                    });
-                    if is_caught_up {
-                        return Ok(());
-                    }
-                }
-            }
-        }
-        if requests.is_empty() {
-            node.sleep(FEED_POLL_INTERVAL).await;
-        }
-        let send = |(tag, operation)| node.request(operation, TIMEOUT).map(|reply| (tag, reply));
-        for (tag, reply) in join_all(requests.into_iter().map(send)).await {
-            reader.on_response(node.instant(), tag, reply);
-        }
-    }
-    Err(busy())
 }
 
 #[async_trait]

@@ -83,6 +83,9 @@ pub(super) fn error(error: &Error, outcome: Outcome) -> ClientError {
     if let Error::Request(RequestError::Type(TypeError::WrongType { .. })) = error {
         return named_problem(409, "wrong-type", error.to_string(), outcome);
     }
+    if *error == Error::Request(RequestError::Overtaken) {
+        return problem(412, error.to_string(), outcome);
+    }
     let is_transient = matches!(error, Error::Request(_) | Error::Contended);
     problem(if is_transient { 503 } else { 422 }, error.to_string(), outcome)
 }

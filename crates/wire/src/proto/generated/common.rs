@@ -166,7 +166,7 @@ pub(crate) struct RequestErrorMessage {
     pub(crate) clocks_disagree: bool,
     #[prost(bool, tag = "22")]
     pub(crate) counts_regions: bool,
-    #[prost(oneof = "request_error_message::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20")]
+    #[prost(oneof = "request_error_message::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 23")]
     pub(crate) kind: ::core::option::Option<request_error_message::Kind>,
 }
 /// Nested message and enum types in `RequestErrorMessage`.
@@ -213,6 +213,8 @@ pub(crate) mod request_error_message {
         Converting(()),
         #[prost(message, tag = "20")]
         Converted(()),
+        #[prost(message, tag = "23")]
+        Overtaken(()),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -21,6 +21,7 @@ fn errors() -> Vec<RequestError> {
         RequestError::Quorum(ImpossibleQuorum::MoreThanRegions { requested: 3, regions: 2 }),
         RequestError::Quorum(ImpossibleQuorum::Zero { name: "region_confirms" }),
         RequestError::TooManySiblings { siblings: 101, max: 100 },
+        RequestError::Overtaken,
         RequestError::Overloaded,
         RequestError::ClocksDisagree,
         RequestError::Moving { partition: Partition::new(9) },

@@ -122,7 +122,14 @@ pub(super) fn confirm_header() -> utoipa::openapi::path::Parameter {
     )
 }
 
-const EXCLUSIVE: &str = "For `stator import`, with Stator-Yield: `true` makes a plain put fail with 412 if the replica that takes it has a version that the context doesn't cover.";
+fn exclusive_header() -> utoipa::openapi::path::Parameter {
+    in_header(
+        "Stator-Exclusive",
+        "For `stator import`, with Stator-Yield: `true` makes the write fail with 412 if its replica has a version that a plain put's context doesn't cover, or one from that period which a typed write would replace.",
+        text(),
+        json!("true"),
+    )
+}
 
 fn yield_header() -> utoipa::openapi::path::Parameter {
     in_header(
@@ -206,7 +213,9 @@ fn add() -> OperationBuilder {
         base.parameter(parts::bucket()).parameter(parts::key()),
         &["add", "renew"],
     );
-    let add = with_query_params(base, OBJECT_PARAMS).parameter(yield_header());
+    let add = with_query_params(base, OBJECT_PARAMS)
+        .parameter(yield_header())
+        .parameter(exclusive_header());
     let sum = ContentBuilder::new().schema(Some(Schema::Object(text()))).example(Some(json!("8")));
     let any = Schema::Object(Object::with_type(SchemaType::AnyValue));
     let value = ContentBuilder::new().schema(Some(any)).example(Some(json!({"visits": 8})));
@@ -265,7 +274,7 @@ fn put() -> OperationBuilder {
             ))
             .parameter(in_header("Stator-Meta-*", META, text(), json!("red")))
             .parameter(yield_header())
-            .parameter(in_header("Stator-Exclusive", EXCLUSIVE, text(), json!("true")))
+            .parameter(exclusive_header())
             .response("204", ack_response());
     let put = with_conditions(put);
     let extra_errors: &[Kind] = &[
