@@ -20,7 +20,7 @@ use stator_client::{
     RescueResponse, Since, StoredGet, StoredObject, StoredPut, StoredValue, Tokens,
 };
 use stator_core::protocol::copy::{Copied, CopyRequest};
-use stator_core::time::Instant;
+use stator_core::time::{Instant, MAX_CLOCK_SKEW};
 use tokio::sync::oneshot;
 
 pub type Reply<T> = Result<T, ClientError>;
@@ -59,6 +59,11 @@ pub struct Horizon {
 impl Horizon {
     pub fn new(host: &dyn Host, age: Duration) -> Self {
         Self { measured_at: host.instant(), age, is_exclusive: false }
+    }
+
+    /// A time before every write that a read which begins now can miss, by any node's clock.
+    pub(crate) fn before_read(host: &dyn Host) -> Self {
+        Self::new(host, MAX_CLOCK_SKEW)
     }
 
     /// Makes a write fail if it meets a write that its read has missed.

@@ -44,6 +44,7 @@ use crate::keys::format_key;
 use crate::progress::Progress;
 use crate::writer::collection::{is_one_request, is_typed};
 use crate::writer::compare::hash;
+use crate::writer::creation::needs_no_read;
 use crate::writer::{NewValues, Writer};
 use crate::{pipeline, versions};
 
@@ -155,7 +156,7 @@ impl<'a> Importer<'a> {
         let target = self.target(name).await?;
         let current = Bucket::fetch(cluster, name).await?;
         let defaults = Bucket::defaults(cluster).await?;
-        let reach = if target.was_empty { Reach::Unset } else { Reach::Nothing };
+        let reach = if target.empty_since.is_some() { Reach::Unset } else { Reach::Nothing };
         // The node refuses more regions than it has.
         let plan =
             RestorePlan { name, current: &current, defaults: &defaults, regions: u64::MAX, reach };
@@ -252,6 +253,19 @@ impl<'a> Importer<'a> {
             )));
         }
         let entry = Entry { origin: self.mark.origin, run: self.mark.run, ..slot.entry };
+        if let Some(since) = target.empty_since
+            && slot.entry == Entry::default()
+            && self.options.mode != Mode::Overwrite
+            && needs_no_read(&bucket, &source.values)
+        {
+            let reading = &Reading::missing(since);
+            let change = Change { bucket: &bucket, name, source: &source, reading };
+            match self.write(&target, &mut slot, entry, change).await {
+                // The other writer may have stored the same value.
+                Err(StoreError::Conflict(_)) => {}
+                result => return result,
+            }
+        }
         let decide = |found: &StoredObject| {
             let case = Case {
                 entry,

@@ -8,7 +8,7 @@ pub(crate) mod collection;
 pub mod compare;
 pub(crate) mod creation;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -81,6 +81,8 @@ pub struct Writer {
     pub(crate) update_attempts: Attempts,
     rules: Mutex<BTreeMap<Bytes, BucketRules>>,
     drops: DropWatch,
+    /// The buckets that didn't exist when the command began.
+    pub(crate) new_buckets: parking_lot::Mutex<BTreeSet<Bytes>>,
 }
 
 impl Writer {
@@ -99,6 +101,7 @@ impl Writer {
             update_attempts: Attempts::Several,
             rules: Mutex::default(),
             drops: DropWatch::default(),
+            new_buckets: parking_lot::Mutex::default(),
         }
     }
 

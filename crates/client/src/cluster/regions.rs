@@ -60,20 +60,9 @@ impl Client {
         Ok(self.fetch_members("/v1/cluster").await?.regions)
     }
 
-    /// Fetches the members in this node's region. Users without permission to view the cluster state get only
-    /// each member's name, id, state and addresses.
+    /// Fetches the name, id, state and addresses of each member in this node's region. Any user may do that.
     pub async fn members(&self) -> Result<Vec<MemberDocument>, ClientError> {
-        let Cluster { mut members, regions } = match self.fetch_members("/v1/cluster").await {
-            // Any node that returns 403 here also serves `/v1/members`.
-            Err(ClientError::Problem(problem)) if problem.status == 403 => {
-                self.fetch_members("/v1/members").await?
-            }
-            result => result?,
-        };
-        if let Some(local) = regions.iter().find(|region| region.is_local) {
-            members.retain(|member| local.contains(member));
-        }
-        Ok(members)
+        Ok(self.fetch_members("/v1/members").await?.members)
     }
 
     /// Like [`Self::members`], but for all regions.

@@ -15,7 +15,7 @@ use crate::quorum::{Level, QuorumSettings};
 use crate::types::Head;
 
 /// The maximum number of gets in flight.
-const MAX_IN_FLIGHT: usize = 32;
+const MAX_IN_FLIGHT: usize = 128;
 /// The maximum total size of the gets in flight, estimated from the last object read.
 const MAX_BYTES_IN_FLIGHT: usize = 8 << 20;
 /// The reader remembers the last delivered fingerprint of at least this many keys.

@@ -16,8 +16,8 @@ use crate::token::{Partition, PartitionCount};
 
 const PAGE_SIZE: u32 = 256;
 /// A page that spans partitions aims at this many keys. The client's position advances only after all of them.
-const SPANNING_PAGE_SIZE: usize = 64;
-const MAX_LISTINGS: usize = 32;
+const SPANNING_PAGE_SIZE: usize = 128;
+const MAX_LISTINGS: usize = 64;
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Default)]

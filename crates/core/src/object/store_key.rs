@@ -11,7 +11,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use super::{BucketName, DecodeError, Hex, ObjectKey};
+use super::{DecodeError, Hex, ObjectKey};
 use crate::token::Token;
 
 const TOKEN_LEN: usize = 16;
@@ -100,14 +100,10 @@ impl StoreKey {
         self.0.get(TOKEN_LEN..HEADER_LEN) == Some(&HASHED_MARKER)
     }
 
-    /// Whether a key begins with the name of another bucket. That takes no decoding, but misses hashed keys, members and
-    /// later generations.
-    pub(crate) fn names_other_bucket(key: &[u8], bucket: &BucketName) -> bool {
-        let Some((&[.., high, low], rest)) = key.split_first_chunk::<HEADER_LEN>() else {
-            return false;
-        };
-        let name = rest.get(..usize::from(u16::from_be_bytes([high, low])));
-        name.is_some_and(|name| !name.is_empty() && name != bucket.as_bytes())
+    /// The bucket of a stored key, unless that takes decoding: for a hashed key, a member or a later generation.
+    pub(crate) fn plain_bucket(key: &[u8]) -> Option<&[u8]> {
+        let (&[.., high, low], rest) = key.split_first_chunk::<HEADER_LEN>()?;
+        rest.get(..usize::from(u16::from_be_bytes([high, low]))).filter(|name| !name.is_empty())
     }
 
     /// The object's [encoded name](ObjectKey::encoded_parts), or `None` if the key has only its hash.

@@ -107,7 +107,7 @@ pub enum Summarized {
     Summary(RowSummary),
 }
 
-/// Decides from a large object's key and summary whether a scan reads its value.
+/// Decides from an object's key, and from the summary that a large one has, whether a scan reads its value.
 pub type ValueFilter<'a> = &'a dyn Fn(&Bytes, Option<&RowSummary>) -> bool;
 
 /// A page of objects, of which a [`ValueFilter`] may have skipped some.

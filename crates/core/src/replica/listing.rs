@@ -20,7 +20,7 @@ use crate::protocol::request::{
     Evidence, ListEntry, ListPage, ListPosition, ListRequest, MemberListing,
 };
 use crate::protocol::snapshot::{EncodedRow, MAX_SNAPSHOT_BYTES, MAX_SNAPSHOT_ROWS};
-use crate::protocol::store::{KeyRange, ReadStore};
+use crate::protocol::store::{KeyRange, PAGE_BYTES, ReadStore};
 use crate::token::{Partition, PartitionCount, Token};
 use crate::types::Head;
 
@@ -76,9 +76,15 @@ impl Replica {
         if self.is_bucket_empty(request.partition, &request.bucket) {
             return Ok(ListPage { evidence: Some(evidence), ..ListPage::default() });
         }
+        let wants_value = wants_bucket(&request.bucket);
         let scan = match self.sparse_rows(partitions, request, range, store, out)? {
             Some(scan) => scan,
-            None => self.rows(store).read_bucket(&request.bucket, range, self.limits.page_rows)?,
+            None => self.rows(store).read_filtered(
+                range,
+                self.limits.page_rows,
+                PAGE_BYTES,
+                &wants_value,
+            )?,
         };
         self.check_undamaged(request, range, &scan, out)?;
         let mut member_bytes = BTreeMap::<_, u64>::new();

@@ -38,7 +38,7 @@ impl Row {
 #[derive(Clone, Debug, Default)]
 pub(super) struct RowPage {
     pub(super) rows: Vec<Row>,
-    /// The large objects whose values a filter has skipped. They may be damaged, but are not quarantined.
+    /// The objects whose values a filter has skipped. They may be damaged, but are not quarantined.
     pub(super) skipped: Vec<(StoreKey, Option<RowSummary>)>,
     /// The last key that was read, if there may be more after it.
     pub(super) resume_after: Option<StoreKey>,
@@ -65,11 +65,14 @@ impl RowPage {
     }
 }
 
-/// Skips the large values of other buckets.
+/// Skips the values of other buckets.
 pub(super) fn wants_bucket(bucket: &BucketName) -> impl Fn(&Bytes, Option<&RowSummary>) -> bool {
     move |key, _| {
-        ObjectKey::from_store_key(StoreKey::from_bytes(key.clone()))
-            .is_none_or(|key| key.bucket() == bucket)
+        let decode = || ObjectKey::from_store_key(StoreKey::from_bytes(key.clone()));
+        match StoreKey::plain_bucket(key) {
+            Some(name) => name == bucket.as_bytes(),
+            None => decode().is_none_or(|key| key.bucket() == bucket),
+        }
     }
 }
 
@@ -148,20 +151,7 @@ impl<'a> Rows<'a> {
         self.read_filtered(range, limit, max_bytes, &|_, _| true)
     }
 
-    /// Like [`Self::read_page`], but may leave out the intact rows of other buckets.
-    pub(super) fn read_bucket(
-        &self,
-        bucket: &BucketName,
-        range: &KeyRange,
-        limit: usize,
-    ) -> Result<RowPage, Unreadable> {
-        let mut page = self.scan_store(range, limit, PAGE_BYTES, &wants_bucket(bucket))?;
-        page.items
-            .retain(|item| item.value.is_err() || !StoreKey::names_other_bucket(&item.key, bucket));
-        self.overlay_buffer(range, page)
-    }
-
-    /// Like [`Self::read_page_bounded`], but may skip the large values that the filter rejects.
+    /// Like [`Self::read_page_bounded`], but may skip the values that the filter rejects.
     pub(super) fn read_filtered(
         &self,
         range: &KeyRange,
@@ -169,16 +159,6 @@ impl<'a> Rows<'a> {
         max_bytes: usize,
         wants_value: ValueFilter<'_>,
     ) -> Result<RowPage, Unreadable> {
-        self.overlay_buffer(range, self.scan_store(range, limit, max_bytes, wants_value)?)
-    }
-
-    fn scan_store(
-        &self,
-        range: &KeyRange,
-        limit: usize,
-        max_bytes: usize,
-        wants_value: ValueFilter<'_>,
-    ) -> Result<FilteredPage, Unreadable> {
         // A damaged value keeps its summary, but must stay out of trees. Otherwise nobody would heal it.
         let is_quarantined = |key: &Bytes| {
             !self.quarantine.is_empty()
@@ -186,9 +166,8 @@ impl<'a> Rows<'a> {
         };
         let wants_value: ValueFilter<'_> =
             &|key, summary| wants_value(key, summary) || is_quarantined(key);
-        self.store
-            .scan_filtered(range, limit, max_bytes, wants_value)
-            .map_err(Unreadable::from_error)
+        let page = self.store.scan_filtered(range, limit, max_bytes, wants_value);
+        self.overlay_buffer(range, page.map_err(Unreadable::from_error)?)
     }
 
     fn overlay_buffer(&self, range: &KeyRange, page: FilteredPage) -> Result<RowPage, Unreadable> {

@@ -178,6 +178,9 @@ impl Engine {
                 Entry::Location(_, summary) if !wants_value(&key, summary.as_ref()) => {
                     page.skipped.push((Bytes::copy_from_slice(&key), *summary));
                 }
+                Entry::Value(_) if !wants_value(&key, None) => {
+                    page.skipped.push((key.clone(), None));
+                }
                 _ => {
                     bytes += key.len() + estimated_bytes(&entry);
                     wanted.push((key.clone(), entry));

@@ -14,11 +14,10 @@ use stator_client::{
 
 use super::decision::Decision;
 use super::journal::{Entry, Hash, Header, Journal, JournalFile};
-use super::target::{KeyChange, Target};
+use super::target::{KeyChange, Plan, Target};
 use super::tokens::TokenCopy;
 use crate::bucket::Bucket;
-use crate::cluster::Attempts;
-use crate::cluster::Remote;
+use crate::cluster::{Attempts, Horizon, Remote};
 use crate::failure::Failure;
 use crate::import::{Buckets, StoreError, Totals, Triage, is_denied};
 use crate::keys::format_key;
@@ -125,7 +124,9 @@ impl<'a, P: Progress> Session<'a, P> {
         let drops = [&source, &target].map(Bucket::generation);
         let tokens = TokenCopy::start(client, [&copy.source, &copy.target], progress).await?;
         let mut journal = copy.open_journal(drops, progress).await?;
-        if copy.is_target_empty().await? == Some(true) {
+        let horizon = Horizon::before_read(&**client);
+        let is_empty = copy.is_target_empty().await? == Some(true);
+        if is_empty {
             // The application may have deleted the last key, or an operator may have emptied the target.
             journal.forget_sources()?;
         } else if copy.overwrite || journal.checkpoint.position.is_none() {
@@ -140,6 +141,7 @@ impl<'a, P: Progress> Session<'a, P> {
                 bucket: copy.target.clone(),
                 read_quorum: target.overlapping_r(client).await?,
                 overwrite: copy.overwrite,
+                empty_since: is_empty.then_some(horizon),
             },
             triage: Triage::new("copy", Buckets::One),
             tokens,
@@ -420,18 +422,35 @@ impl<'a, P: Progress> Session<'a, P> {
     }
 }
 
-/// Applies one change, and notes in the journal whether its write may have happened. The outer error is the
-/// journal's.
+/// A change's decision, and the key's new entry.
+type Applied = Result<(Decision, Option<Entry>), ClientError>;
+
+/// Applies one change. The outer error is the journal's.
 async fn apply(
     target: &Target,
     journal: &RefCell<&mut Journal>,
     change: &KeyChange,
-) -> Result<Result<(Decision, Option<Entry>), ClientError>, Failure> {
+) -> Result<Applied, Failure> {
+    if let Some(plan) = target.plan_unread(change) {
+        match execute(target, journal, change, plan).await? {
+            Ok((Decision::Conflict, _)) => {}
+            applied => return Ok(applied),
+        }
+    }
+    match target.plan(change).await {
+        Ok(plan) => execute(target, journal, change, plan).await,
+        Err(error) => Ok(Err(error)),
+    }
+}
+
+/// Executes a plan, and notes in the journal whether its write may have happened.
+async fn execute(
+    target: &Target,
+    journal: &RefCell<&mut Journal>,
+    change: &KeyChange,
+    mut plan: Plan,
+) -> Result<Applied, Failure> {
     let (key, values) = (&change.key, &change.object.values);
-    let mut plan = match target.plan(change).await {
-        Ok(plan) => plan,
-        Err(error) => return Ok(Err(error)),
-    };
     if plan.writes() {
         let intent = journal.borrow().get(key).cloned();
         if let Some(intent) = intent.clone() {

@@ -9,9 +9,10 @@ use stator_core::object::BucketName;
 
 use super::decision::{Decision, decide, write_time};
 use super::journal::Entry;
-use crate::cluster::Remote;
+use crate::cluster::{Horizon, Remote};
 use crate::writer::collection::{differences, into_members, of_same_kind, outlasts_update};
 use crate::writer::compare::strong_version;
+use crate::writer::creation::{Exclusive, needs_no_read, replace_exclusively};
 use crate::writer::{Conditional, Marking, NewValues, Writer};
 
 /// A state of the source, with the copy's record of its key.
@@ -39,6 +40,8 @@ pub(super) struct Target {
     /// Set if the target's own `r` could miss the copy's last write.
     pub(super) read_quorum: Option<u8>,
     pub(super) overwrite: bool,
+    /// Set if the target was empty when this run began.
+    pub(super) empty_since: Option<Horizon>,
 }
 
 /// A decision, and the target's state that it rests on.
@@ -46,6 +49,8 @@ pub(super) struct Plan {
     decision: Decision,
     existing: StoredObject,
     needs_fence: bool,
+    /// Set if the key was not read, but was missing at that time.
+    missing_since: Option<Horizon>,
     /// Covers the value that was written.
     context: Option<Context>,
 }
@@ -74,7 +79,22 @@ impl Target {
         } else {
             decision
         };
-        Ok(Plan { decision, existing, needs_fence, context: None })
+        Ok(Plan { decision, existing, needs_fence, missing_since: None, context: None })
+    }
+
+    /// The plan for a key that is probably missing, if it can do without a read.
+    pub(super) fn plan_unread(&self, change: &KeyChange) -> Option<Plan> {
+        let is_new = change.entry.is_none() && !change.is_in_use && !self.overwrite;
+        if !is_new || !needs_no_read(&self.bucket, &change.object.values) {
+            return None;
+        }
+        Some(Plan {
+            decision: Decision::Replace,
+            existing: StoredObject::default(),
+            needs_fence: false,
+            missing_since: Some(self.empty_since?),
+            context: None,
+        })
     }
 
     /// Returns the decision of an executed plan, and the key's new entry.
@@ -117,7 +137,7 @@ impl Target {
         Some(differences(container, old, &into_members(new)))
     }
 
-    /// Replaces what the plan has found. Returns `false` if the key is strong, and has changed since.
+    /// Replaces what the plan has found. Returns `false` if the key is strong or was not read, and has changed since.
     pub(super) async fn execute(
         &self,
         change: &KeyChange,
@@ -134,7 +154,12 @@ impl Target {
             return Ok(writer.write_if(name, object.values.first(), conditions).await?
                 == Conditional::Done);
         }
-        if object.values.is_empty() {
+        if let Some(since) = plan.missing_since {
+            match replace_exclusively(writer, name, &object.values, None, since).await? {
+                Exclusive::Done(context) => plan.context = context,
+                Exclusive::Overtaken => return Ok(false),
+            }
+        } else if object.values.is_empty() {
             writer.request(|| self.client.delete(name, context)).await?;
         } else if let Some(updates) = self.member_updates(&object.values, &existing.values) {
             writer.update(name, &updates).await?;

@@ -3,9 +3,8 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use stator_client::{ClientError, Conditions, Context, ObjectName, StoredObject, StoredValue};
+use stator_client::{Conditions, Context, ObjectName, StoredObject, StoredValue};
 use stator_core::object::BucketName;
-use stator_core::time::MAX_CLOCK_SKEW;
 
 use super::decision::{Conflict, Mode};
 use crate::cluster::{Horizon, Reply};
@@ -13,12 +12,10 @@ use crate::writer::collection::{
     differences, into_members, is_one_request, is_typed, of_same_kind, outlasts_update,
 };
 use crate::writer::compare::{parse_context, strong_version};
-use crate::writer::creation::{Creation, create};
+use crate::writer::creation::{Creation, Exclusive, create, replace_exclusively};
 use crate::writer::{Conditional, Marking, NewValues, Writer};
 
-/// How much earlier than an object's read a write that it has missed may be dated, by another node's clock.
-const READ_MARGIN: Duration = MAX_CLOCK_SKEW;
-/// After this time, a write lies before the margin of a read. A request rounds that up to a second, and our clock may be off.
+/// After this time, a write lies before the horizon of a read. A request rounds that by a second, and our clock may be off.
 const SETTLING_TIME: Duration = Duration::from_secs(3);
 /// Only a wrong clock asks for more.
 const MAX_SETTLING_TIME: Duration = Duration::from_secs(10);
@@ -31,13 +28,18 @@ pub(super) struct Reading {
 }
 
 impl Reading {
+    /// Stands for a read at a time when the bucket was empty.
+    pub(super) fn missing(horizon: Horizon) -> Self {
+        Self { found: StoredObject::default(), horizon }
+    }
+
     pub(super) async fn take(
         writer: &Writer,
         name: ObjectName<'_>,
         r: Option<u8>,
         source: &NewValues,
     ) -> Reply<Self> {
-        let horizon = Horizon::new(&**writer.cluster(), READ_MARGIN);
+        let horizon = Horizon::before_read(&**writer.cluster());
         Ok(Self { found: writer.read(name, r, &source.values).await?, horizon })
     }
 
@@ -98,9 +100,8 @@ impl Change<'_> {
             }
             _ => {}
         }
-        let writer = writer.yielding(horizon.exclusive());
-        let result = writer.replace(name, values, context, Marking::Unmarked).await;
-        with_conflict(result, is_one_request(values))
+        let outcome = replace_exclusively(writer, name, values, context, *horizon).await?;
+        Ok(with_conflict(outcome, is_one_request(values)))
     }
 
     /// Merges with a value that an application creates at the same time.
@@ -131,16 +132,14 @@ impl Change<'_> {
             result = writer.expire(self.name, expiry).await;
         }
         let requests = updates.len() + usize::from(renews);
-        with_conflict(result.map(|()| None), requests == 1).map(Some)
+        Ok(Some(with_conflict(Exclusive::of(result.map(|()| None))?, requests == 1)))
     }
 }
 
-/// Turns the refusal of an exclusive write into a conflict.
-fn with_conflict(result: Reply<Option<Context>>, is_one_request: bool) -> Reply<Sent> {
-    match result {
-        Err(ClientError::Problem(problem)) if problem.status == 412 => {
-            Ok(Err(if is_one_request { Conflict::Changed } else { Conflict::Mixed }))
-        }
-        result => result.map(Ok),
+fn with_conflict(outcome: Exclusive, is_one_request: bool) -> Sent {
+    match outcome {
+        Exclusive::Done(context) => Ok(context),
+        Exclusive::Overtaken if is_one_request => Err(Conflict::Changed),
+        Exclusive::Overtaken => Err(Conflict::Mixed),
     }
 }

@@ -10,12 +10,12 @@ pub(in crate::http) mod line;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
+use futures_util::future::join_all;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use stator_core::access::Permission;
-use stator_core::object::BucketName;
+use stator_core::object::{BucketName, ObjectKey};
 use stator_core::protocol::keys::KeyBounds;
-use stator_core::protocol::request::ListEntry;
+use stator_core::protocol::request::{ListEntry, RequestError};
 use stator_db::{Error, KeyScan, Scan, Throttle, has_members};
 
 use self::line::{Include, KeyFormat, Line};
@@ -47,7 +47,7 @@ pub(in crate::http) const PARAMS: &[&str] = &[
 const PAGE_SIZE: u32 = Throttle::PAGE_SIZE;
 
 /// The maximum number of values read concurrently.
-const MAX_VALUES_IN_FLIGHT: usize = 32;
+const MAX_VALUES_IN_FLIGHT: usize = 128;
 /// The approximate limit on the total size of values read concurrently.
 const MAX_BYTES_IN_FLIGHT: u64 = 1 << 20;
 
@@ -242,17 +242,27 @@ impl Listing {
 
     /// Reads the entries' values and builds their lines. Skips keys that were deleted after being listed.
     async fn lines_with_values(&self, entries: Vec<ListEntry>) -> Result<Vec<Vec<u8>>, Error> {
-        let (options, lines) =
-            (self.options, entries.iter().map(|entry| self.line(entry)).collect::<Vec<_>>());
+        let options = self.options;
+        let lines: Vec<_> =
+            entries.into_iter().map(|entry| (self.line(&entry), entry.key)).collect();
         let read = async move |api: SharedApi| {
-            let read = async |(entry, mut line): (ListEntry, Line)| {
-                let reply = api.db(options).get_row(entry.key.clone()).await?;
-                line.current = Current::read(&api, &entry.key, &reply, options).await?;
-                Ok((line.current.is_some() || line.is_deleted()).then(|| ndjson::line(&line)))
+            let mut lines = lines;
+            let read = async |(line, key): &mut (Line, ObjectKey)| {
+                let reply = api.db(options).get_row(key.clone()).await?;
+                line.current = Current::read(&api, key, &reply, options).await?;
+                Ok((line.current.is_some() || line.is_deleted()).then(|| ndjson::line(line)))
             };
-            let lines: Result<Vec<_>, Error> =
-                try_join_all(entries.into_iter().zip(lines).map(read)).await;
-            Ok(lines?.into_iter().flatten().collect())
+            let reads: Vec<_> = lines.iter_mut().map(read).collect();
+            let results = join_all(reads).await;
+            let mut texts = Vec::with_capacity(lines.len());
+            for (line, result) in lines.iter_mut().zip(results) {
+                texts.extend(match result {
+                    // The rest of the batch may have used all of the node's request slots.
+                    Err(Error::Request(RequestError::Overloaded)) => read(line).await?,
+                    result => result?,
+                });
+            }
+            Ok(texts)
         };
         self.api.execute(None, |api| Box::pin(read(api))).await.0
     }

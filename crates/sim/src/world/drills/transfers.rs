@@ -100,6 +100,26 @@ fn import_keeps_a_member_that_is_inserted_meanwhile() {
     }
 }
 
+/// The import's put may be minted by a node that has missed the application's.
+#[test]
+fn import_into_an_empty_bucket_loses_to_every_write_since_its_start() {
+    run_drill(3, 1, |drill| {
+        let cluster = drill.world.remote(0);
+        let command = drill.world.start_command(async move {
+            let keys = ["first", "second"].into_iter().chain(KEYS);
+            let objects = keys.map(|key| object("redis.0", key, plain("imported"))).collect();
+            let pause = cluster.sleep(Duration::from_secs(5));
+            import(&cluster, (&ImportJournal::default(), Mode::Report), objects, pause).await
+        });
+        drill.wait(1);
+        drill.split(&[0], 3);
+        drill.set(1, &key("redis.0", "changed"), "theirs", Expiry::Never);
+        drill.wait(60);
+        finish(drill, &command).expect("the cluster is healthy");
+        assert_eq!(read_all(drill, "redis.0"), ["theirs", "imported", "imported"]);
+    });
+}
+
 #[test]
 fn import_keeps_a_field_that_is_written_meanwhile() {
     let write = |drill: &mut Drill, key: &ObjectKey| {

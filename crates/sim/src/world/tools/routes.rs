@@ -7,9 +7,9 @@ use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::{self, BoxStream};
+use futures_util::{FutureExt, StreamExt};
 use serde_json::json;
 use stator_client::types::Update;
 use stator_client::{
@@ -28,7 +28,7 @@ use stator_core::protocol::request::{StrongOutcome, StrongResponse};
 use stator_core::quorum::{Level, QuorumMode, QuorumSettings};
 use stator_core::ring::view::View;
 use stator_core::strong::Condition;
-use stator_db::{Error, KeyScan, Mutation, MutationOutcome, Node, Preconditions, context};
+use stator_db::{KeyScan, Mutation, MutationOutcome, Node, Preconditions, context};
 use stator_status::cluster::{self, LocalStatus};
 use stator_status::node::Machine;
 use stator_status::{regions, repairs, rescue};
