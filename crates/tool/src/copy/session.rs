@@ -32,6 +32,9 @@ const MAX_BATCH_KEYS: usize = 1024;
 /// The total value size at which a batch is applied.
 const MAX_BATCH_BYTES: usize = 32 << 20;
 
+/// A key that changes in the target between each read and write counts as a conflict.
+const MAX_PLANS: usize = 3;
+
 /// How long a batch that isn't full may wait while the feed goes on.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -431,25 +434,29 @@ async fn apply(
     journal: &RefCell<&mut Journal>,
     change: &KeyChange,
 ) -> Result<Applied, Failure> {
-    if let Some(plan) = target.plan_unread(change) {
-        match execute(target, journal, change, plan).await? {
-            Ok((Decision::Conflict, _)) => {}
-            applied => return Ok(applied),
+    let mut unread = target.plan_unread(change);
+    for _ in 0..MAX_PLANS {
+        let plan = match unread.take() {
+            Some(plan) => plan,
+            None => match target.plan(change).await {
+                Ok(plan) => plan,
+                Err(error) => return Ok(Err(error)),
+            },
+        };
+        if let Some(applied) = execute(target, journal, change, plan).await? {
+            return Ok(applied);
         }
     }
-    match target.plan(change).await {
-        Ok(plan) => execute(target, journal, change, plan).await,
-        Err(error) => Ok(Err(error)),
-    }
+    Ok(Ok((Decision::Conflict, change.entry.clone())))
 }
 
-/// Executes a plan, and notes in the journal whether its write may have happened.
+/// Executes a plan, and notes in the journal whether its write may have happened. Returns `None` if the plan is outdated.
 async fn execute(
     target: &Target,
     journal: &RefCell<&mut Journal>,
     change: &KeyChange,
     mut plan: Plan,
-) -> Result<Applied, Failure> {
+) -> Result<Option<Applied>, Failure> {
     let (key, values) = (&change.key, &change.object.values);
     if plan.writes() {
         let intent = journal.borrow().get(key).cloned();
@@ -458,16 +465,16 @@ async fn execute(
         }
         match target.execute(change, &mut plan).await {
             Ok(true) => {}
-            Ok(false) => return Ok(Ok((Decision::Conflict, change.entry.clone()))),
+            Ok(false) => return Ok(None),
             Err(error) => {
                 if error.outcome() == Outcome::Refused && is_one_request(values) {
                     journal.borrow_mut().set(key, intent)?;
                 }
-                return Ok(Err(error));
+                return Ok(Some(Err(error)));
             }
         }
     }
-    Ok(target.finish(change, plan).await)
+    Ok(Some(target.finish(change, plan).await))
 }
 
 /// Counts a key's outcome, unless it is a conflict.

@@ -10,7 +10,9 @@ use stator_core::object::BucketName;
 use super::decision::{Decision, decide, write_time};
 use super::journal::Entry;
 use crate::cluster::{Horizon, Remote};
-use crate::writer::collection::{differences, into_members, of_same_kind, outlasts_update};
+use crate::writer::collection::{
+    differences, into_members, is_typed, of_same_kind, outlasts_update,
+};
 use crate::writer::compare::strong_version;
 use crate::writer::creation::{Exclusive, needs_no_read, replace_exclusively};
 use crate::writer::{Conditional, Marking, NewValues, Writer};
@@ -49,8 +51,8 @@ pub(super) struct Plan {
     decision: Decision,
     existing: StoredObject,
     needs_fence: bool,
-    /// Set if the key was not read, but was missing at that time.
-    missing_since: Option<Horizon>,
+    /// Precedes every write that `existing` may lack.
+    horizon: Horizon,
     /// Covers the value that was written.
     context: Option<Context>,
 }
@@ -68,6 +70,7 @@ impl Plan {
 impl Target {
     pub(super) async fn plan(&self, change: &KeyChange) -> Result<Plan, ClientError> {
         let name = ObjectName { bucket: &self.bucket, key: &change.key };
+        let horizon = Horizon::before_read(&*self.client);
         let existing = self.writer.read(name, self.read_quorum, &change.object.values).await?;
         let (entry, values) = (change.entry.as_ref(), &change.object.values);
         let decision =
@@ -79,7 +82,7 @@ impl Target {
         } else {
             decision
         };
-        Ok(Plan { decision, existing, needs_fence, missing_since: None, context: None })
+        Ok(Plan { decision, existing, needs_fence, horizon, context: None })
     }
 
     /// The plan for a key that is probably missing, if it can do without a read.
@@ -92,7 +95,7 @@ impl Target {
             decision: Decision::Replace,
             existing: StoredObject::default(),
             needs_fence: false,
-            missing_since: Some(self.empty_since?),
+            horizon: self.empty_since?,
             context: None,
         })
     }
@@ -137,7 +140,7 @@ impl Target {
         Some(differences(container, old, &into_members(new)))
     }
 
-    /// Replaces what the plan has found. Returns `false` if the key is strong or was not read, and has changed since.
+    /// Replaces what the plan has found. Returns `false` if a node has refused that, because the key has changed since.
     pub(super) async fn execute(
         &self,
         change: &KeyChange,
@@ -154,13 +157,13 @@ impl Target {
             return Ok(writer.write_if(name, object.values.first(), conditions).await?
                 == Conditional::Done);
         }
-        if let Some(since) = plan.missing_since {
-            match replace_exclusively(writer, name, &object.values, None, since).await? {
+        if object.values.is_empty() {
+            writer.request(|| self.client.delete(name, context)).await?;
+        } else if !self.overwrite && !object.values.iter().any(is_typed) {
+            match replace_exclusively(writer, name, &object.values, context, plan.horizon).await? {
                 Exclusive::Done(context) => plan.context = context,
                 Exclusive::Overtaken => return Ok(false),
             }
-        } else if object.values.is_empty() {
-            writer.request(|| self.client.delete(name, context)).await?;
         } else if let Some(updates) = self.member_updates(&object.values, &existing.values) {
             writer.update(name, &updates).await?;
             if object.values[0].expiry != existing.values[0].expiry {

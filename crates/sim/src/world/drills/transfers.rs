@@ -11,6 +11,7 @@ use stator_core::types::{Document, Update};
 use stator_db::{Expiry, Mutation, Preconditions, Yield};
 use stator_tool::backup::Archive;
 use stator_tool::backup::format::Backup;
+use stator_tool::copy::BucketCopy;
 use stator_tool::failure::Failure;
 use stator_tool::import::{Mode, Object, Totals};
 
@@ -19,7 +20,7 @@ use super::regions::run_regions;
 use super::restores::{back_up, start_restore_at};
 use super::tools::{Running, finish, start_backup};
 use super::{Drill, add, key, run_drill};
-use crate::world::tools::desk::{ImportJournal, import};
+use crate::world::tools::desk::{ImportJournal, Silent, import};
 
 const KEYS: [&str; 3] = ["changed", "deleted", "untouched"];
 
@@ -189,6 +190,39 @@ fn put_of_an_import_is_refused_beside_a_version_that_its_read_has_missed() {
             });
             assert_eq!(result, Err(RequestError::Overtaken.into()));
             assert_eq!(drill.get(2, &name).as_deref(), Ok(""));
+        }
+    });
+}
+
+/// The client's write comes later in each round, until it follows the copy.
+#[test]
+fn copy_keeps_a_value_that_is_written_meanwhile() {
+    run_drill(3, 1, |drill| {
+        for millis in (0..).step_by(2) {
+            let source: &str = format!("source-{millis}").leak();
+            let name = format!("key-{millis}");
+            drill.set(0, &key(source, name.clone()), "copied", Expiry::Never);
+            let copy = BucketCopy {
+                client: drill.world.remote(0),
+                source: source.into(),
+                target: "redis.0".into(),
+                jobs: 1,
+                follow: false,
+                overwrite: false,
+                skip_repairs: true,
+                open_journal: Box::new(|_| Ok(None)),
+            };
+            let run = async move { copy.run(async {}, &mut Totals::default(), &Silent).await };
+            let command = drill.world.start_command(run);
+            drill.advance(Duration::from_millis(millis));
+            let has_ended = command.borrow().is_some();
+            let written = key("redis.0", name);
+            drill.set(1, &written, "theirs", Expiry::Never);
+            finish(drill, &command).expect("the cluster is healthy");
+            assert_eq!(drill.get(2, &written).as_deref(), Ok("theirs"), "after {millis} ms");
+            if has_ended {
+                break;
+            }
         }
     });
 }
