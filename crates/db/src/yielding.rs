@@ -1,6 +1,7 @@
 //! Writes that lose to all recent ones, as those of a restore must (safety rule 24).
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -35,7 +36,17 @@ impl Db<'_> {
         let slowest =
             self.node.view().dissenting_clock.filter(|&clock| clock != ClockOrigin::UNKNOWN);
         let now = Now { instant: self.node.instant(), wall: self.now() }.undisputed_time(slowest);
-        let node = Yielding { node: self.node, since: Stamp::at(now.before(period)), is_exclusive };
+        let since = Stamp::at(now.before(period));
+        let node = Yielding {
+            node: self.node,
+            precedence: if is_exclusive {
+                Precedence::Exclusive(since)
+            } else {
+                Precedence::Yielding(since)
+            },
+            ends_with_first_write: is_exclusive && matches!(mutation, Mutation::Put(..)),
+            has_ended: AtomicBool::new(false),
+        };
         self.with_node(&node).write(key, mutation, preconditions).await
     }
 }
@@ -54,21 +65,29 @@ pub(crate) fn limit(precedence: Precedence, max: Stamp) -> Precedence {
 /// Gives all puts the precedence [`Precedence::Yielding`], or [`Precedence::Exclusive`].
 struct Yielding<'a> {
     node: &'a dyn Node,
-    since: Stamp,
-    is_exclusive: bool,
+    precedence: Precedence,
+    /// The later steps of an exclusive replacement would take its first one for another writer's.
+    ends_with_first_write: bool,
+    has_ended: AtomicBool,
 }
 
 impl Node for Yielding<'_> {
     fn request(&self, mut operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientResult> {
-        if let Operation::Put(put) = &mut operation {
-            put.precedence = match put.value {
-                _ if !self.is_exclusive => Precedence::Yielding(self.since),
-                // The insertions that follow it must not take it for another writer's.
-                NewValue::Replacement => Precedence::Exclusive(Stamp::default()),
-                _ => Precedence::Exclusive(self.since),
-            };
+        let mut is_last = false;
+        if let Operation::Put(put) = &mut operation
+            && !self.has_ended.load(Ordering::Relaxed)
+        {
+            put.precedence = self.precedence;
+            let only_confirms =
+                matches!(&put.value, NewValue::Typed(change) if change.edits.is_empty());
+            is_last = self.ends_with_first_write && !only_confirms;
         }
-        self.node.request(operation, timeout)
+        let result = self.node.request(operation, timeout);
+        Box::pin(async move {
+            let response = result.await?;
+            self.has_ended.fetch_or(is_last, Ordering::Relaxed);
+            Ok(response)
+        })
     }
 
     fn unrestricted(&self) -> Option<Box<dyn Node + Send>> {

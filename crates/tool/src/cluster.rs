@@ -66,6 +66,10 @@ impl Horizon {
         Self::new(host, MAX_CLOCK_SKEW)
     }
 
+    pub(crate) fn earlier(self, margin: Duration) -> Self {
+        Self { age: self.age + margin, ..self }
+    }
+
     /// Makes a write fail if it meets a write that its read has missed.
     pub const fn exclusive(self) -> Self {
         Self { is_exclusive: true, ..self }

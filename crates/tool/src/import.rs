@@ -44,7 +44,6 @@ use crate::keys::format_key;
 use crate::progress::Progress;
 use crate::writer::collection::{is_one_request, is_typed};
 use crate::writer::compare::hash;
-use crate::writer::creation::needs_no_read;
 use crate::writer::{NewValues, Writer};
 use crate::{pipeline, versions};
 
@@ -156,7 +155,7 @@ impl<'a> Importer<'a> {
         let target = self.target(name).await?;
         let current = Bucket::fetch(cluster, name).await?;
         let defaults = Bucket::defaults(cluster).await?;
-        let reach = if target.empty_since.is_some() { Reach::Unset } else { Reach::Nothing };
+        let reach = if target.was_empty { Reach::Unset } else { Reach::Nothing };
         // The node refuses more regions than it has.
         let plan =
             RestorePlan { name, current: &current, defaults: &defaults, regions: u64::MAX, reach };
@@ -253,19 +252,6 @@ impl<'a> Importer<'a> {
             )));
         }
         let entry = Entry { origin: self.mark.origin, run: self.mark.run, ..slot.entry };
-        if let Some(since) = target.empty_since
-            && slot.entry == Entry::default()
-            && self.options.mode != Mode::Overwrite
-            && needs_no_read(&bucket, &source.values)
-        {
-            let reading = &Reading::missing(since);
-            let change = Change { bucket: &bucket, name, source: &source, reading };
-            match self.write(&target, &mut slot, entry, change).await {
-                // The other writer may have stored the same value.
-                Err(StoreError::Conflict(_)) => {}
-                result => return result,
-            }
-        }
         let decide = |found: &StoredObject| {
             let case = Case {
                 entry,
@@ -290,6 +276,11 @@ impl<'a> Importer<'a> {
         let outcome = match decision {
             Decision::Write => {
                 self.raise_versions(&bucket, version).await.map_err(StoreError::Fatal)?;
+                let mut source = source;
+                for value in source.values.iter_mut().filter(|value| is_typed(value)) {
+                    value.expiry =
+                        self.writer.resolve(&bucket, value.expiry).await.map_err(classify)?;
+                }
                 let change = Change { bucket: &bucket, name, source: &source, reading: &reading };
                 return self.write(&target, &mut slot, entry, change).await;
             }
@@ -341,7 +332,7 @@ impl<'a> Importer<'a> {
                 // A typed value merges with a write that its replica didn't have yet, so only the result shows that.
                 let is_mixed = change.reading.found.values.iter().any(is_typed)
                     && !stored.is_empty()
-                    && !intent.owns(&stored);
+                    && !intent.has_written(&source.values, &stored);
                 if is_mixed && self.options.mode != Mode::Overwrite {
                     return Err(conflict_error(name.key, Conflict::Mixed));
                 }

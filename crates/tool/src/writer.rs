@@ -7,8 +7,9 @@
 pub(crate) mod collection;
 pub mod compare;
 pub(crate) mod creation;
+pub(crate) mod exclusive;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -81,8 +82,6 @@ pub struct Writer {
     pub(crate) update_attempts: Attempts,
     rules: Mutex<BTreeMap<Bytes, BucketRules>>,
     drops: DropWatch,
-    /// The buckets that didn't exist when the command began.
-    pub(crate) new_buckets: parking_lot::Mutex<BTreeSet<Bytes>>,
 }
 
 impl Writer {
@@ -101,7 +100,6 @@ impl Writer {
             update_attempts: Attempts::Several,
             rules: Mutex::default(),
             drops: DropWatch::default(),
-            new_buckets: parking_lot::Mutex::default(),
         }
     }
 
@@ -271,13 +269,16 @@ impl Writer {
             let Some(stored) = stored.iter().find(|value| is_typed(value)) else { return Ok(None) };
             expiry = stored.expiry;
         }
-        self.update(name, &parts.map(Update::with_members_of).collect::<Vec<_>>()).await?;
-        self.put_all(name, siblings, context).await?;
+        // Only the first step can be exclusive, since the others would meet it.
+        let yielding = self.yields_since.map(|since| self.yielding(since.shared()));
+        let writer = yielding.as_ref().unwrap_or(self);
+        writer.update(name, &parts.map(Update::with_members_of).collect::<Vec<_>>()).await?;
+        writer.put_all(name, siblings, context).await?;
         if is_marked && !is_typed(first) {
-            self.put(name, first, head_context.as_ref()).await?;
+            writer.put(name, first, head_context.as_ref()).await?;
         } else if is_marked || is_split && expiry != Expiry::Never {
             // If an unmarked collection has expired midway, its later parts have created it again without an expiry.
-            self.expire(name, expiry).await?;
+            writer.expire(name, expiry).await?;
         }
         Ok(head_context)
     }
@@ -316,11 +317,8 @@ impl Writer {
         values: &[StoredValue],
         context: Option<&Context>,
     ) -> Reply<()> {
-        // They are meant to lie beside each other, so they can't be exclusive.
-        let yielding = self.yields_since.map(|since| self.yielding(since.shared()));
-        let writer = yielding.as_ref().unwrap_or(self);
         for value in values {
-            writer.put(name, value, context).await?;
+            self.put(name, value, context).await?;
         }
         Ok(())
     }

@@ -188,11 +188,11 @@ impl Write<'_> {
                 return apply_typed(&change, self.rule, marks, state, minter);
             }
         };
+        if let Precedence::Exclusive(since) = self.precedence {
+            check_unchanged(&state, &self.context, since)?;
+        }
         if self.rule == ConflictRule::Siblings && self.context == Context::default() {
             check_not_counter_base(&state, &content, wall)?;
-        }
-        if matches!(self.precedence, Precedence::Exclusive(_)) {
-            check_covered(&state, &self.context)?;
         }
         check_overwrite(&state, &self.context, wall).map_err(MintError::Type)?;
         let stamp = match self.precedence {
@@ -229,11 +229,14 @@ fn is_single_newer_version(state: &ObjectState, previous: Stamp) -> bool {
     state.entries().is_empty() && matches!(state.siblings(), [only] if only.stamp > previous)
 }
 
-/// Refuses a put that would not be the object's only version.
-fn check_covered(state: &ObjectState, context: &Context) -> Result<(), MintError> {
+/// Refuses a put that would not be the object's only version, or would undo a renewal. That has no dot of its own.
+fn check_unchanged(state: &ObjectState, context: &Context, since: Stamp) -> Result<(), MintError> {
     let siblings = state.siblings().iter().map(|sibling| sibling.dot);
     let mut dots = siblings.chain(state.entries().iter().map(|entry| entry.dot));
-    if dots.all(|dot| context.covers(dot)) { Ok(()) } else { Err(MintError::Overtaken) }
+    if dots.any(|dot| !context.covers(dot)) || state.newest_renewal() > Some(since) {
+        return Err(MintError::Overtaken);
+    }
+    Ok(())
 }
 
 /// Refuses to put a number that would silently become a counter's base. For example, a counter at 1 would

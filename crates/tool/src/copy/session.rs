@@ -17,7 +17,7 @@ use super::journal::{Entry, Hash, Header, Journal, JournalFile};
 use super::target::{KeyChange, Plan, Target};
 use super::tokens::TokenCopy;
 use crate::bucket::Bucket;
-use crate::cluster::{Attempts, Horizon, Remote};
+use crate::cluster::{Attempts, Remote};
 use crate::failure::Failure;
 use crate::import::{Buckets, StoreError, Totals, Triage, is_denied};
 use crate::keys::format_key;
@@ -127,9 +127,7 @@ impl<'a, P: Progress> Session<'a, P> {
         let drops = [&source, &target].map(Bucket::generation);
         let tokens = TokenCopy::start(client, [&copy.source, &copy.target], progress).await?;
         let mut journal = copy.open_journal(drops, progress).await?;
-        let horizon = Horizon::before_read(&**client);
-        let is_empty = copy.is_target_empty().await? == Some(true);
-        if is_empty {
+        if copy.is_target_empty().await? == Some(true) {
             // The application may have deleted the last key, or an operator may have emptied the target.
             journal.forget_sources()?;
         } else if copy.overwrite || journal.checkpoint.position.is_none() {
@@ -144,7 +142,6 @@ impl<'a, P: Progress> Session<'a, P> {
                 bucket: copy.target.clone(),
                 read_quorum: target.overlapping_r(client).await?,
                 overwrite: copy.overwrite,
-                empty_since: is_empty.then_some(horizon),
             },
             triage: Triage::new("copy", Buckets::One),
             tokens,
@@ -434,14 +431,10 @@ async fn apply(
     journal: &RefCell<&mut Journal>,
     change: &KeyChange,
 ) -> Result<Applied, Failure> {
-    let mut unread = target.plan_unread(change);
     for _ in 0..MAX_PLANS {
-        let plan = match unread.take() {
-            Some(plan) => plan,
-            None => match target.plan(change).await {
-                Ok(plan) => plan,
-                Err(error) => return Ok(Err(error)),
-            },
+        let plan = match target.plan(change).await {
+            Ok(plan) => plan,
+            Err(error) => return Ok(Err(error)),
         };
         if let Some(applied) = execute(target, journal, change, plan).await? {
             return Ok(applied);

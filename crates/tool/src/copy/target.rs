@@ -14,7 +14,7 @@ use crate::writer::collection::{
     differences, into_members, is_typed, of_same_kind, outlasts_update,
 };
 use crate::writer::compare::strong_version;
-use crate::writer::creation::{Exclusive, needs_no_read, replace_exclusively};
+use crate::writer::exclusive::{Exclusive, replace_exclusively};
 use crate::writer::{Conditional, Marking, NewValues, Writer};
 
 /// A state of the source, with the copy's record of its key.
@@ -42,8 +42,6 @@ pub(super) struct Target {
     /// Set if the target's own `r` could miss the copy's last write.
     pub(super) read_quorum: Option<u8>,
     pub(super) overwrite: bool,
-    /// Set if the target was empty when this run began.
-    pub(super) empty_since: Option<Horizon>,
 }
 
 /// A decision, and the target's state that it rests on.
@@ -83,21 +81,6 @@ impl Target {
             decision
         };
         Ok(Plan { decision, existing, needs_fence, horizon, context: None })
-    }
-
-    /// The plan for a key that is probably missing, if it can do without a read.
-    pub(super) fn plan_unread(&self, change: &KeyChange) -> Option<Plan> {
-        let is_new = change.entry.is_none() && !change.is_in_use && !self.overwrite;
-        if !is_new || !needs_no_read(&self.bucket, &change.object.values) {
-            return None;
-        }
-        Some(Plan {
-            decision: Decision::Replace,
-            existing: StoredObject::default(),
-            needs_fence: false,
-            horizon: self.empty_since?,
-            context: None,
-        })
     }
 
     /// Returns the decision of an executed plan, and the key's new entry.

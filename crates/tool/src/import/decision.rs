@@ -115,9 +115,16 @@ impl Entry {
         Self { pending: digest(values, content), ..self }
     }
 
+    /// Whether the intended write of `values` has left exactly what is `stored`. The intent alone doesn't show a renewal.
+    pub(super) fn has_written(&self, values: &[StoredValue], stored: &[StoredValue]) -> bool {
+        let typed = values.iter().find(|value| is_typed(value));
+        let mut pairs = stored.iter().filter(|stored| is_typed(stored)).zip(typed);
+        self.owns(stored) && pairs.all(|(stored, value)| has_same_expiry(stored, value, false))
+    }
+
     /// The entry after the intended write was acknowledged, and `stored` was read back.
     pub(super) fn settled(self, values: &[StoredValue], stored: &[StoredValue]) -> Self {
-        if self.owns(stored) {
+        if self.has_written(values, stored) {
             return self.adopting(stored);
         }
         // Another writer has changed or deleted it at once.

@@ -12,27 +12,26 @@ use crate::writer::collection::{
     differences, into_members, is_one_request, is_typed, of_same_kind, outlasts_update,
 };
 use crate::writer::compare::{parse_context, strong_version};
-use crate::writer::creation::{Creation, Exclusive, create, replace_exclusively};
+use crate::writer::creation::{Creation, create};
+use crate::writer::exclusive::{Exclusive, replace_exclusively};
 use crate::writer::{Conditional, Marking, NewValues, Writer};
 
 /// After this time, a write lies before the horizon of a read. A request rounds that by a second, and our clock may be off.
 const SETTLING_TIME: Duration = Duration::from_secs(3);
 /// Only a wrong clock asks for more.
 const MAX_SETTLING_TIME: Duration = Duration::from_secs(10);
+/// The margin of a typed write's horizon, if the object is that old. It covers a request that is delayed on its way.
+const MAX_MARGIN: Duration = Duration::from_mins(1);
 
 /// An object as the import has found it.
 pub(super) struct Reading {
     pub(super) found: StoredObject,
     /// Precedes every write that the read has missed.
     horizon: Horizon,
+    taken_at: SystemTime,
 }
 
 impl Reading {
-    /// Stands for a read at a time when the bucket was empty.
-    pub(super) fn missing(horizon: Horizon) -> Self {
-        Self { found: StoredObject::default(), horizon }
-    }
-
     pub(super) async fn take(
         writer: &Writer,
         name: ObjectName<'_>,
@@ -40,7 +39,8 @@ impl Reading {
         source: &NewValues,
     ) -> Reply<Self> {
         let horizon = Horizon::before_read(&**writer.cluster());
-        Ok(Self { found: writer.read(name, r, &source.values).await?, horizon })
+        let taken_at = writer.cluster().now();
+        Ok(Self { found: writer.read(name, r, &source.values).await?, horizon, taken_at })
     }
 
     /// How long to wait before reading again. A typed write tells other writers by the time, so it would be refused
@@ -54,10 +54,19 @@ impl Reading {
         if !source.values.iter().any(is_typed) || BucketName::is_strong_name(name.bucket) {
             return None;
         }
-        let stamp = parse_context(self.found.context.as_ref()?)?.stamp;
-        let written_at = UNIX_EPOCH + Duration::from_millis(stamp.wall().as_millis());
-        let rest = (written_at + SETTLING_TIME).duration_since(now).ok()?;
+        let rest = self.settled_at()?.duration_since(now).ok()?;
         Some(rest.min(MAX_SETTLING_TIME))
+    }
+
+    fn settled_at(&self) -> Option<SystemTime> {
+        let stamp = parse_context(self.found.context.as_ref()?)?.stamp;
+        Some(UNIX_EPOCH + Duration::from_millis(stamp.wall().as_millis()) + SETTLING_TIME)
+    }
+
+    /// Begins as early as the version that was found allows, since a node counts back from when the write arrives.
+    fn typed_horizon(&self) -> Horizon {
+        let age = self.settled_at().and_then(|time| self.taken_at.duration_since(time).ok());
+        self.horizon.earlier(age.unwrap_or_default().min(MAX_MARGIN))
     }
 }
 
@@ -66,6 +75,7 @@ impl Reading {
 pub(super) struct Change<'a> {
     pub(super) bucket: &'a Bytes,
     pub(super) name: ObjectName<'a>,
+    /// A typed value's expiry is a time, not a period.
     pub(super) source: &'a NewValues,
     pub(super) reading: &'a Reading,
 }
@@ -75,7 +85,8 @@ type Sent = Result<Option<Context>, Conflict>;
 
 impl Change<'_> {
     pub(super) async fn send(self, writer: &Writer, mode: Mode) -> Reply<Sent> {
-        let Self { bucket, name, source, reading: Reading { found, horizon } } = self;
+        let Self { bucket, name, source, reading } = self;
+        let found = &reading.found;
         let values = &source.values[..];
         if BucketName::is_strong_name(bucket) {
             let version = (mode != Mode::Overwrite).then(|| strong_version(found));
@@ -100,17 +111,18 @@ impl Change<'_> {
             }
             _ => {}
         }
-        let outcome = replace_exclusively(writer, name, values, context, *horizon).await?;
+        let since =
+            if values.iter().any(is_typed) { reading.typed_horizon() } else { reading.horizon };
+        let outcome = replace_exclusively(writer, name, values, context, since).await?;
         Ok(with_conflict(outcome, is_one_request(values)))
     }
 
     /// Merges with a value that an application creates at the same time.
     async fn create_typed(self, writer: &Writer, value: &StoredValue) -> Reply<Sent> {
-        let Reading { found, horizon } = self.reading;
-        let expiry = writer.resolve(self.bucket, value.expiry).await?;
-        let values = [StoredValue { expiry, ..value.clone() }];
+        let Reading { found, horizon, .. } = self.reading;
+        let values = std::slice::from_ref(value);
         let writer = writer.yielding(*horizon);
-        let creation = create(&writer, self.name, &values, found.context.as_ref()).await?;
+        let creation = create(&writer, self.name, values, found.context.as_ref()).await?;
         Ok(if creation == Creation::Done { Ok(None) } else { Err(Conflict::Changed) })
     }
 
@@ -124,12 +136,11 @@ impl Change<'_> {
     ) -> Reply<Option<Sent>> {
         let Some((container, stored, wanted)) = of_same_kind(old, new) else { return Ok(None) };
         let updates = differences(container, stored, &into_members(wanted));
-        let expiry = writer.resolve(self.bucket, new.expiry).await?;
-        let renews = expiry != old.expiry;
-        let writer = writer.yielding(self.reading.horizon.exclusive());
+        let renews = new.expiry != old.expiry;
+        let writer = writer.yielding(self.reading.typed_horizon().exclusive());
         let mut result = writer.update(self.name, &updates).await;
         if result.is_ok() && renews {
-            result = writer.expire(self.name, expiry).await;
+            result = writer.expire(self.name, new.expiry).await;
         }
         let requests = updates.len() + usize::from(renews);
         Ok(Some(with_conflict(Exclusive::of(result.map(|()| None))?, requests == 1)))

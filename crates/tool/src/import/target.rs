@@ -10,7 +10,7 @@ use super::decision::Mode;
 use super::errors::is_denied;
 use super::journal::{Entry, Journal, JournalFolder, Slot};
 use crate::bucket::Bucket;
-use crate::cluster::{Horizon, Remote, Reply};
+use crate::cluster::{Remote, Reply};
 use crate::failure::Failure;
 use crate::keys::format_key;
 use crate::progress::Progress;
@@ -41,14 +41,11 @@ pub(super) struct Found {
     generation: u64,
     /// `None` if the user may not list it.
     is_empty: Option<bool>,
-    /// Precedes the listing.
-    horizon: Horizon,
     read_quorum: Option<u8>,
 }
 
 impl Found {
     pub(super) async fn fetch(cluster: &Remote, name: &Bytes) -> Reply<Self> {
-        let horizon = Horizon::before_read(&**cluster);
         let bucket = Bucket::discover(cluster, name).await?;
         let id = cluster.retry(|| cluster.cluster_id()).await?;
         let id = id.unwrap_or_else(|| cluster.endpoint().to_string());
@@ -61,7 +58,6 @@ impl Found {
             id: hash(&[id.as_bytes(), name]),
             generation: bucket.generation(),
             is_empty,
-            horizon,
             read_quorum: bucket.overlapping_r(cluster).await?,
         })
     }
@@ -75,8 +71,7 @@ pub(super) struct Target {
     lost_journal: RefCell<Option<Failure>>,
     /// Set if the bucket's own `r` could miss a write.
     pub(super) read_quorum: Option<u8>,
-    /// Set if the bucket was empty when this import began.
-    pub(super) empty_since: Option<Horizon>,
+    pub(super) was_empty: bool,
     /// Whether the journal knows an earlier import.
     pub(super) is_known: bool,
     pub(super) is_in_use: bool,
@@ -98,7 +93,7 @@ impl Target {
             journal: RefCell::default(),
             lost_journal: RefCell::default(),
             read_quorum: found.read_quorum,
-            empty_since: (found.is_empty == Some(true)).then_some(found.horizon),
+            was_empty: found.is_empty == Some(true),
             is_known: false,
             is_in_use: found.is_empty != Some(true),
         };
@@ -108,7 +103,7 @@ impl Target {
         target.is_known = stage != 0;
         if target.is_known {
             target.is_in_use = stage == Stage::InUse as u64;
-        } else if mode == Mode::Report && target.empty_since.is_none() {
+        } else if mode == Mode::Report && !target.was_empty {
             return Err(refusal(name, found, unusable.as_ref()));
         }
         if let Some(cause) = unusable {

@@ -101,9 +101,6 @@ pub async fn prepare(
         let target = restore.target_bucket(&name);
         has_strong |= BucketName::is_strong_name(target);
         let current = Bucket::fetch(client, target).await?;
-        if !current.exists() && restore.dry_run.is_none() {
-            restore.writer.new_buckets.lock().insert(target.clone());
-        }
         let generation = generations.get(&name).copied().unwrap_or(0);
         let reach = if restore.deletes && prefixes.contains(&Bytes::new()) {
             Reach::All

@@ -17,7 +17,7 @@ use crate::writer::collection::{
     additions, differences, into_members, is_collection, is_typed, of_same_kind,
 };
 use crate::writer::compare::{contains, is_same, strong_version};
-use crate::writer::creation::{Creation, Exclusive, create, needs_no_read, replace_exclusively};
+use crate::writer::creation::{Creation, create};
 use crate::writer::{Conditional, Marking, Writer, is_provisional, is_unfinished_typed};
 
 /// The delays between write retries after creating a bucket. A majority learns of the bucket immediately, but
@@ -233,15 +233,6 @@ impl Restore {
         saved: &Saved,
         horizon: Horizon,
     ) -> Result<bool, RestoreError> {
-        let is_new = self.writer.new_buckets.lock().contains(name.bucket);
-        if is_new
-            && !self.overwrite
-            && needs_no_read(name.bucket, &values)
-            && let Exclusive::Done(_) =
-                replace_exclusively(&self.writer, name, &values, None, horizon).await?
-        {
-            return Ok(true);
-        }
         let found = self.writer.read(name, None, &values).await?;
         let provisional_index =
             found.values.iter().position(|value| is_provisional(value, &values));

@@ -1,16 +1,16 @@
-//! Writes an object where a read has found none, or in a bucket that was empty. A client may create it at the same time.
+//! Writes an object where a read has found none. A client may create it at the same time.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use stator_client::types::{Document, Update};
 use stator_client::{ClientError, Context, Expiry, ObjectName, StoredValue};
-use stator_core::object::{BucketName, Container};
+use stator_core::object::Container;
 use stator_core::types::MAX_SMALL_MEMBERS;
 
-use super::collection::{into_members, is_typed, split_into_parts};
+use super::collection::{into_members, split_into_parts};
 use super::{Marking, Writer, members_of, provisional_expiry};
-use crate::cluster::{Horizon, Reply};
+use crate::cluster::Reply;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Creation {
@@ -19,43 +19,6 @@ pub(crate) enum Creation {
     Overtaken,
     /// A client has deleted the collection between two parts, and the later ones have created it again.
     Torn,
-}
-
-/// Whether an object can be written without a read to a bucket that was empty, since one exclusive put stores it. The put is
-/// dated back to that time, which would distort a time to live.
-pub(crate) fn needs_no_read(bucket: &[u8], values: &[StoredValue]) -> bool {
-    let is_plain =
-        |value: &StoredValue| !is_typed(value) && !matches!(value.expiry, Expiry::After(_));
-    matches!(values, [value] if is_plain(value)) && !BucketName::is_strong_name(bucket)
-}
-
-/// The outcome of an exclusive write.
-pub(crate) enum Exclusive {
-    /// With a context that covers the new value.
-    Done(Option<Context>),
-    /// It has met a write that its writer had not read.
-    Overtaken,
-}
-
-impl Exclusive {
-    pub(crate) fn of(result: Reply<Option<Context>>) -> Reply<Self> {
-        match result {
-            Err(ClientError::Problem(problem)) if problem.status == 412 => Ok(Self::Overtaken),
-            result => result.map(Self::Done),
-        }
-    }
-}
-
-/// Replaces the versions that `context` covers, unless the object has been written since.
-pub(crate) async fn replace_exclusively(
-    writer: &Writer,
-    name: ObjectName<'_>,
-    values: &[StoredValue],
-    context: Option<&Context>,
-    since: Horizon,
-) -> Reply<Exclusive> {
-    let writer = writer.yielding(since.exclusive());
-    Exclusive::of(writer.replace(name, values, context, Marking::Unmarked).await)
 }
 
 /// Writes a marked object. Only a [yielding](Writer::yielding) writer keeps all of the client's writes.

@@ -101,23 +101,79 @@ fn import_keeps_a_member_that_is_inserted_meanwhile() {
     }
 }
 
-/// The import's put may be minted by a node that has missed the application's.
+/// The import's put is minted by a node that has missed the application's.
 #[test]
-fn import_into_an_empty_bucket_loses_to_every_write_since_its_start() {
+fn import_into_an_empty_bucket_adds_no_sibling_after_a_restart() {
     run_drill(3, 1, |drill| {
         let cluster = drill.world.remote(0);
         let command = drill.world.start_command(async move {
             let keys = ["first", "second"].into_iter().chain(KEYS);
-            let objects = keys.map(|key| object("redis.0", key, plain("imported"))).collect();
+            let objects = keys.map(|key| object("people", key, plain("imported"))).collect();
             let pause = cluster.sleep(Duration::from_secs(5));
-            import(&cluster, (&ImportJournal::default(), Mode::Report), objects, pause).await
+            import(&cluster, (&ImportJournal::default(), Mode::Add), objects, pause).await
         });
         drill.wait(1);
-        drill.split(&[0], 3);
-        drill.set(1, &key("redis.0", "changed"), "theirs", Expiry::Never);
+        drill.kill(&[0]);
+        drill.set(1, &key("people", "changed"), "theirs", Expiry::Never);
+        drill.advance(Duration::from_millis(3900));
+        drill.start(&[0]);
         drill.wait(60);
-        finish(drill, &command).expect("the cluster is healthy");
-        assert_eq!(read_all(drill, "redis.0"), ["theirs", "imported", "imported"]);
+        assert!(finish(drill, &command).is_ok_and(|totals| totals.kept == 1));
+        assert_eq!(read_all(drill, "people"), ["theirs", "imported", "imported"]);
+    });
+}
+
+/// Neither the import that meets the renewal, nor the next one, removes it.
+#[test]
+fn import_keeps_an_expiry_that_is_set_meanwhile() {
+    for (old, new) in [(plain("old"), plain("new")), (set(r#"["a","b"]"#), set(r#"["a"]"#))] {
+        run_drill(3, 1, |drill| {
+            for millis in 0.. {
+                let bucket = format!("imported-{millis}").leak();
+                let journal = ImportJournal::default();
+                let start = |drill: &mut Drill, value: &StoredValue| {
+                    let objects = vec![object(bucket, "key", value.clone())];
+                    start_import(drill, objects, (&journal, Mode::Report))
+                };
+                let command = start(drill, &old);
+                finish(drill, &command).expect("the cluster is healthy");
+                drill.wait(10);
+                let command = start(drill, &new);
+                drill.advance(Duration::from_millis(millis));
+                let has_ended = command.borrow().is_some();
+                let name = key(bucket, "key");
+                let renewal = Mutation::Renew(Some(drill.in_seconds(30)));
+                drill.write(0, &name, renewal).expect("the cluster is healthy");
+                finish(drill, &command).expect("the cluster is healthy");
+                let is_replaced = drill.get(2, &name).as_deref() == Ok("new");
+                let command = start(drill, &new);
+                finish(drill, &command).expect("the cluster is healthy");
+                drill.wait(40);
+                let found = drill.get(2, &name).expect("the cluster is healthy");
+                // A renewal applies to the value that it has read, which a put may replace before it is minted.
+                assert!(found.is_empty() || is_replaced, "{found} after {millis} ms");
+                if has_ended {
+                    break;
+                }
+            }
+        });
+    }
+}
+
+#[test]
+fn import_replaces_a_plain_value_with_many_counters_that_expire() {
+    run_drill(3, 1, |drill| {
+        let journal = ImportJournal::default();
+        let fields: Vec<_> = (100..400).map(|number| format!(r#""{number}":1"#)).collect();
+        let text: &str = format!("{{{}}}", fields.join(",")).leak();
+        let expiry = stator_client::Expiry::After(Duration::from_hours(1));
+        for value in [plain("old"), StoredValue { expiry, ..set(text) }] {
+            let objects = vec![object("people", "ann", value)];
+            let command = start_import(drill, objects, (&journal, Mode::Report));
+            assert!(finish(drill, &command).is_ok_and(|totals| totals.check().is_ok()));
+            drill.wait(100);
+        }
+        assert_eq!(drill.get(2, &key("people", "ann")).as_deref(), Ok(text));
     });
 }
 
@@ -172,14 +228,18 @@ fn import_at_once_after_another_replaces_its_typed_values() {
 #[test]
 fn put_of_an_import_is_refused_beside_a_version_that_its_read_has_missed() {
     run_drill(3, 1, |drill| {
-        for bucket in ["people", "redis.0"] {
-            let name = key(bucket, "ann");
-            drill.set(0, &name, "old", Expiry::Never);
+        let changes = [(Mutation::Delete, ""), (Mutation::Renew(None), "old")];
+        let cases = ["people", "redis.0"]
+            .into_iter()
+            .flat_map(|bucket| changes.iter().map(move |change| (bucket, change)));
+        for (bucket, (change, expected)) in cases {
+            let name = key(bucket, format!("ann {expected}"));
+            drill.set(0, &name, "old", Expiry::At(drill.in_seconds(600)));
             let read = name.clone();
             let row = drill.call(0, async move |db| db.get_row(read).await).expect("it is healthy");
-            drill.write(1, &name, Mutation::Delete).expect("the cluster is healthy");
+            drill.write(1, &name, change.clone()).expect("the cluster is healthy");
             drill.wait(5);
-            let yielding = Yield { period: Duration::from_secs(1), is_exclusive: true };
+            let yielding = Yield { period: Duration::from_secs(6), is_exclusive: true };
             let written = name.clone();
             let result = drill.call(0, async move |db| {
                 let value = Value { bytes: "new".into(), metadata: Metadata::default() };
@@ -189,7 +249,7 @@ fn put_of_an_import_is_refused_beside_a_version_that_its_read_has_missed() {
                     .map(drop)
             });
             assert_eq!(result, Err(RequestError::Overtaken.into()));
-            assert_eq!(drill.get(2, &name).as_deref(), Ok(""));
+            assert_eq!(drill.get(2, &name).as_deref(), Ok(*expected));
         }
     });
 }
