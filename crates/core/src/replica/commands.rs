@@ -145,10 +145,7 @@ impl CommandWrites<'_> {
                 yielding_stamp(command.changes(), since, seen, self.wall)
             }
             Precedence::Exclusive(since) => {
-                let mut rows = command.changes().zip(&before);
-                if rows.any(|(change, row)| change.is_overtaken(row, since)) {
-                    return Err(MintError::Overtaken);
-                }
+                check_exclusive(&command, &keys, &before, since, store)?;
                 exclusive_stamp(command.changes(), since, seen, self.wall)
             }
             _ => stamps.mint_typed(self.wall, seen),
@@ -228,6 +225,23 @@ impl CommandWrites<'_> {
         }
         Ok(())
     }
+}
+
+/// Refuses a command if one of its rows was written after `since`. A removal counts even if it has been collected.
+fn check_exclusive(
+    command: &Command,
+    keys: &[ObjectKey],
+    rows: &[ObjectState],
+    since: Stamp,
+    store: &impl RowStore,
+) -> Result<(), MintError> {
+    for ((change, key), row) in command.changes().zip(keys).zip(rows) {
+        let was_collected = || !row.has_values() && store.was_removed_after(key, since);
+        if change.is_overtaken(row, since) || !change.edits.is_empty() && was_collected() {
+            return Err(MintError::Overtaken);
+        }
+    }
+    Ok(())
 }
 
 /// Keeps the members of a late command from undoing the writes that its check has missed (rule 2). For example, the

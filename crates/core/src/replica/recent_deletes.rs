@@ -14,7 +14,7 @@ const CAPACITY: usize = 16 * 1024;
 /// Older stamps, such as those of most expired values, would only push the others out.
 const MAX_AGE: Duration = Duration::from_mins(10);
 
-/// The stamps of collected objects, oldest collection first. Only late puts search them.
+/// The stamps of collected objects, oldest collection first. Only late and exclusive writes search them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RecentDeletes(VecDeque<(Token, Stamp)>);
 

@@ -333,6 +333,14 @@ impl Replica {
         }
         let (key, partition) = (write.key, write.partition);
         let is_plain = !matches!(write.value, NewValue::Typed(_));
+        // The version that the writer has read may be gone, together with its tombstone.
+        if let Precedence::Exclusive(since) = write.precedence
+            && (!is_plain || write.context != Context::default())
+            && current.is_unwritten()
+            && self.recent_deletes.outrank(key.token(), since, wall)
+        {
+            return Err(MintError::Overtaken);
+        }
         if !is_plain {
             self.check_not_lost(key).map_err(MintError::Unreadable)?;
         }

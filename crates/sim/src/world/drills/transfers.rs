@@ -8,7 +8,7 @@ use stator_core::membership::admin::AdminRequest;
 use stator_core::object::{Metadata, ObjectKey, Value};
 use stator_core::protocol::request::RequestError;
 use stator_core::types::{Document, Update};
-use stator_db::{Expiry, Mutation, Preconditions, Yield};
+use stator_db::{Db, Expiry, Mutation, Preconditions, Yield};
 use stator_tool::backup::Archive;
 use stator_tool::backup::format::Backup;
 use stator_tool::copy::BucketCopy;
@@ -250,6 +250,36 @@ fn put_of_an_import_is_refused_beside_a_version_that_its_read_has_missed() {
             });
             assert_eq!(result, Err(RequestError::Overtaken.into()));
             assert_eq!(drill.get(2, &name).as_deref(), Ok(*expected));
+        }
+    });
+}
+
+#[test]
+fn write_of_an_import_is_refused_after_a_removal_that_was_collected() {
+    run_drill(3, 1, |drill| {
+        let [tags, word] = &["tags", "word"].map(|name| key("redis.0", name));
+        let change =
+            |name: &'static str, is_member| Update::Members([(name.into(), is_member)].into());
+        drill.update(0, tags, change("a", true), Expiry::Never);
+        drill.update(0, tags, change("b", true), Expiry::Never);
+        drill.set(0, word, "old", Expiry::Never);
+        let read = word.clone();
+        let row = drill.call(0, async move |db| db.get_row(read).await).expect("it is healthy");
+        drill.wait(10);
+        drill.update(1, tags, change("b", false), Expiry::Never);
+        drill.write(1, word, Mutation::Delete).expect("the cluster is healthy");
+        drill.wait(300);
+        assert!(!drill.stores(0, word), "its tombstone is gone");
+        let yielding = Yield { period: Duration::from_secs(305), is_exclusive: true };
+        let value = Value { bytes: "new".into(), metadata: Metadata::default() };
+        for (name, mutation, context) in [
+            (tags.clone(), Mutation::Update(change("b", true), Expiry::Never), None),
+            (word.clone(), Mutation::Put(value, Expiry::Never), row.context),
+        ] {
+            let guard = Preconditions { context, ..Preconditions::default() };
+            let write =
+                async move |db: Db<'_>| db.write_yielding(name, mutation, guard, yielding).await;
+            assert_eq!(drill.call(0, write).map(drop), Err(RequestError::Overtaken.into()));
         }
     });
 }
