@@ -40,6 +40,10 @@ fn object(bucket: &'static str, key: &'static str, value: StoredValue) -> Object
     Object { bucket: bucket.into(), key: key.into(), values: vec![value], version: None }
 }
 
+fn membership(name: &'static str, is_member: bool) -> Update {
+    Update::Members([(name.into(), is_member)].into())
+}
+
 fn plain(text: &'static str) -> StoredValue {
     StoredValue { value: text.into(), ..StoredValue::default() }
 }
@@ -258,22 +262,20 @@ fn put_of_an_import_is_refused_beside_a_version_that_its_read_has_missed() {
 fn write_of_an_import_is_refused_after_a_removal_that_was_collected() {
     run_drill(3, 1, |drill| {
         let [tags, word] = &["tags", "word"].map(|name| key("redis.0", name));
-        let change =
-            |name: &'static str, is_member| Update::Members([(name.into(), is_member)].into());
-        drill.update(0, tags, change("a", true), Expiry::Never);
-        drill.update(0, tags, change("b", true), Expiry::Never);
+        drill.update(0, tags, membership("a", true), Expiry::Never);
+        drill.update(0, tags, membership("b", true), Expiry::Never);
         drill.set(0, word, "old", Expiry::Never);
         let read = word.clone();
         let row = drill.call(0, async move |db| db.get_row(read).await).expect("it is healthy");
         drill.wait(10);
-        drill.update(1, tags, change("b", false), Expiry::Never);
+        drill.update(1, tags, membership("b", false), Expiry::Never);
         drill.write(1, word, Mutation::Delete).expect("the cluster is healthy");
         drill.wait(300);
         assert!(!drill.stores(0, word), "its tombstone is gone");
         let yielding = Yield { period: Duration::from_secs(305), is_exclusive: true };
         let value = Value { bytes: "new".into(), metadata: Metadata::default() };
         for (name, mutation, context) in [
-            (tags.clone(), Mutation::Update(change("b", true), Expiry::Never), None),
+            (tags.clone(), Mutation::Update(membership("b", true), Expiry::Never), None),
             (word.clone(), Mutation::Put(value, Expiry::Never), row.context),
         ] {
             let guard = Preconditions { context, ..Preconditions::default() };
@@ -421,23 +423,21 @@ fn restore_replaces_only_what_its_backup_supersedes() {
 fn restore_names_a_set_whose_removed_member_has_returned() {
     run_drill(3, 1, |drill| {
         let [stale, newer] = &["stale", "newer"].map(|name| key("redis.0", name));
-        let change =
-            |name: &'static str, is_member| Update::Members([(name.into(), is_member)].into());
         for key in [stale, newer] {
-            drill.update(0, key, change("ann", true), Expiry::Never);
-            drill.update(0, key, change("bob", true), Expiry::Never);
+            drill.update(0, key, membership("ann", true), Expiry::Never);
+            drill.update(0, key, membership("bob", true), Expiry::Never);
         }
         drill.wait(5);
         drill.kill(&[2]);
         drill.wait(15);
-        drill.update(0, stale, change("bob", false), Expiry::Never);
+        drill.update(0, stale, membership("bob", false), Expiry::Never);
         let saved = back_up(drill);
         drill.kill(&[0, 1]);
         drill.start(&[2]);
         drill.wait(60);
         drill.world.send_admin_request(2, AdminRequest::Recover);
         drill.wait(60);
-        drill.update(2, newer, change("cy", true), Expiry::Never);
+        drill.update(2, newer, membership("cy", true), Expiry::Never);
         let command = start_restore_at(drill, 2, &saved);
         assert_eq!(finish(drill, &command), 1, "only the stale set is named");
     });
